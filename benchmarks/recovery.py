@@ -22,8 +22,8 @@ from benchmarks.requests import key_name, value_of
 from benchmarks.scenario import Scenario
 from benchmarks.systems.etcd import count_keys, find_key
 from benchmarks.systems.hraftd import Features, Hraftd, HraftdCluster
-from hraftd.kv.codec import encode_command
-from hraftd.kv.commands import Set
+from hraftd.node.kv.codec import encode_command
+from hraftd.node.kv.commands import Set
 from hraftd.raft.configuration import Configuration, Server
 from hraftd.raft.messages import Entry, HardState, NoOp
 from hraftd.storage.database import Database

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from hraftd.client.locking.keepalive import slots_of
+from hraftd.client.locking.removal import slots_of
 from hraftd.client.locking.targets import MAX_LIMIT, Limits, Slots
 from hraftd.client.locks import Lock
 from hraftd.client.messages.validation import utf8

@@ -49,7 +49,7 @@ class Event:
 
 @frozen
 class Heartbeat:
-    """A node's report that it is alive; see :mod:`hraftd.web.watching.heartbeats`."""
+    """A node's report that it is alive; see :mod:`.watching.heartbeats`."""
 
     #: How many seconds ago the node last had every committed change.
     staleness: float

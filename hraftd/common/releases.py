@@ -6,7 +6,7 @@ description holds while it is down. A peer older than :data:`OLDEST_RELEASE` is 
 For anything newer there is one rule: **a peer supports only what it has shown**.
 
 Commands need a wire version instead of a release, and the log records it
-(:mod:`hraftd.gateway.writes.version_gate`).
+(:mod:`hraftd.node.gateway.writes.version_gate`).
 """
 
 from __future__ import annotations
@@ -35,7 +35,8 @@ BASELINE_VERSION = 7
 #: The first release whose leader takes every member to speak the baseline version.
 ASSUMES_BASELINE = "2.0.0"
 
-#: The first release whose leader keeps locks across a restore (:mod:`hraftd.kv.locks`).
+#: The first release whose leader keeps locks across a restore
+#: (:mod:`hraftd.node.kv.locks`).
 REPAIRS_LOCKS = "2.0.0"
 
 

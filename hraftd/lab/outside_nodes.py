@@ -14,7 +14,7 @@ from twisted.internet.defer import Deferred
 
 from hraftd.client.messages.request import Request, RequestKind
 from hraftd.client.transport.connections import NotSent, ResponseLost
-from hraftd.gateway.status import NodeStatus, is_status
+from hraftd.node.status import NodeStatus, is_status
 
 if TYPE_CHECKING:
     from hraftd.client.transport.connections import Connections

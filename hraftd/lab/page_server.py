@@ -65,8 +65,8 @@ class PageServer:
 
         from hraftd.clock import use_monotonic_time
         from hraftd.lab.routes import Guard, Routes
+        from hraftd.node.web.connections.request import PlainRequest
         from hraftd.security.access import for_administrator
-        from hraftd.web.connections.request import PlainRequest
 
         reactor: Any = SelectReactor()
         use_monotonic_time(reactor)

@@ -37,12 +37,12 @@ from hraftd.lab.laboratory import LabError, clock_offset
 from hraftd.lab.outside_nodes import OutsideNodes
 from hraftd.lab.session import Session
 from hraftd.lab.stage_files import FILES, as_one_file
+from hraftd.node.web.app import new_app
+from hraftd.node.web.page_files import KINDS
+from hraftd.node.web.responses import Refusal, answer, begin_events, raw_answer, refuse
+from hraftd.node.web.routes.page import POLICY
 from hraftd.server.requests.error_codes import ErrorCode
 from hraftd.server.requests.refusals import invalid
-from hraftd.web.app import new_app
-from hraftd.web.page_files import KINDS
-from hraftd.web.responses import Refusal, answer, begin_events, raw_answer, refuse
-from hraftd.web.routes.page import POLICY
 
 if TYPE_CHECKING:
     from twisted.internet.interfaces import IReactorTime

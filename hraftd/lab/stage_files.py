@@ -16,7 +16,7 @@ from base64 import b64encode
 from hashlib import sha256
 from pathlib import Path
 
-from hraftd.web.page_files import DIRECTORY, KINDS
+from hraftd.node.web.page_files import DIRECTORY, KINDS
 
 #: Every file that the stage may load, by name.
 FILES = {

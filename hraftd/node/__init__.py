@@ -21,7 +21,7 @@ A good order in which to read the modules:
 7. :mod:`~hraftd.node.recovery` replaces the membership of a stopped node whose cluster
    has lost its majority; :mod:`hraftd.cli.offline.recover` is the command-line
    interface for it. :mod:`~hraftd.node.recovery_source` refuses an older copy.
-8. :mod:`~hraftd.node.etcd` lets a node start with etcd's flags and data.
+8. :mod:`~hraftd.node.etcd_startup` lets a node start with etcd's flags and data.
 
 ``hraftd/README.rst`` explains how to add an option.
 """

@@ -40,7 +40,7 @@ from hraftd.server.problems import (
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping
 
-    from hraftd.gateway.status import NodeStatus
+    from hraftd.node.status import NodeStatus
     from hraftd.raft.configuration import Configuration, Server
     from hraftd.server.identity.lineage import LogSummary
     from hraftd.server.problems import AwaitingSource, Problem

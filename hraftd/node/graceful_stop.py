@@ -27,10 +27,10 @@ if TYPE_CHECKING:
 
     from twisted.internet.interfaces import IReactorTime
 
-    from hraftd.gateway.client_requests import Gateway
+    from hraftd.node.gateway.gateway import Gateway
     from hraftd.node.listening import Listener
+    from hraftd.node.web.site import HttpSite
     from hraftd.server.raft_server import RaftServer
-    from hraftd.web.site import HttpSite
 
 #: Seconds for which clients that were redirected to a former leader can still connect.
 REDIRECT_SECONDS = 0.1

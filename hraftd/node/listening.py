@@ -24,13 +24,13 @@ if TYPE_CHECKING:
     from twisted.python.failure import Failure
     from twisted.web.iweb import IAgent
 
-    from hraftd.gateway.client_requests import Gateway
+    from hraftd.node.gateway.gateway import Gateway
     from hraftd.node.joining.contact import ContactPort
+    from hraftd.node.web.context import Urls
+    from hraftd.node.web.site import HttpSite
     from hraftd.peers.inbound import PeerFactory
     from hraftd.security.access import Latest
     from hraftd.server.raft_server import RaftServer
-    from hraftd.web.context import Urls
-    from hraftd.web.site import HttpSite
 
 
 class CannotStart(Exception):
@@ -133,7 +133,7 @@ class Ports(Protocol):
 
     Both depend on whether the node was started with hraftd's options
     (:mod:`~hraftd.node.native_ports`) or with etcd's flags
-    (:mod:`~hraftd.node.etcd.etcd_ports`).
+    (:mod:`~hraftd.node.etcd_startup.etcd_ports`).
     """
 
     @property

@@ -1,8 +1,8 @@
 """
 The HTTP requests that a node's own API sends to other members.
 
-This implements :class:`hraftd.web.context.Members`. It uses the Python client, which is
-loaded only on first use, because most nodes never need it.
+This implements :class:`hraftd.node.web.context.Members`. It uses the Python client,
+which is loaded only on first use, because most nodes never need it.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 from attrs import frozen
 from twisted.internet.defer import DeferredList
 
-from hraftd.gateway.status import NodeStatus
+from hraftd.node.status import NodeStatus
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

@@ -12,14 +12,14 @@ from hraftd.node.secure_setup import wrap_in_tls
 if TYPE_CHECKING:
     from twisted.web.iweb import IAgent
 
-    from hraftd.gateway.client_requests import Gateway
+    from hraftd.node.gateway.gateway import Gateway
     from hraftd.node.joining.contact import ContactPort
     from hraftd.node.settings import Settings
+    from hraftd.node.web.site import HttpSite
     from hraftd.peers.inbound import PeerFactory
     from hraftd.security.access import Latest
     from hraftd.security.credentials import NodeSecurity
     from hraftd.server.raft_server import RaftServer
-    from hraftd.web.site import HttpSite
 
 
 @frozen

@@ -14,8 +14,8 @@ from hraftd.server.identity.lineage import LogSummary, are_apart
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from hraftd.gateway.status import NodeStatus
     from hraftd.node.recovery import StoppedNode
+    from hraftd.node.status import NodeStatus
 
 
 @frozen

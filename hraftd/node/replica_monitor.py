@@ -36,7 +36,7 @@ if TYPE_CHECKING:
 
     from hraftd.common.markers import MarkerName
     from hraftd.common.releases import PeerVersion
-    from hraftd.kv.store import KeyValueStore
+    from hraftd.node.kv.store import KeyValueStore
     from hraftd.raft.messages import Snapshot
     from hraftd.server.raft_server import RaftServer
 

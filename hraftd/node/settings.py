@@ -8,9 +8,9 @@ from attrs import field, frozen
 
 from hraftd.common.etcd_version import DEFAULT_ETCD_VERSION
 from hraftd.common.spelling import ETCD, NATIVE, Spelling
-from hraftd.gateway.forwarding import OnFollower
-from hraftd.gateway.limits import Limits
-from hraftd.gateway.reads import ReadLevel
+from hraftd.node.gateway.forwarding import OnFollower
+from hraftd.node.gateway.limits import Limits
+from hraftd.node.gateway.reads import ReadLevel
 from hraftd.raft.ready import Timing
 from hraftd.server.leadership.leases import LeasePolicy
 from hraftd.server.membership.voter_management import VotePolicy
@@ -19,9 +19,9 @@ from hraftd.server.snapshots.lifecycle import SnapshotPolicy
 if TYPE_CHECKING:
     from pathlib import Path
 
+    from hraftd.node.web.connections.proxies import Network
     from hraftd.raft.configuration import Server
     from hraftd.security.own_certificates import CertificateFiles
-    from hraftd.web.connections.proxies import Network
 
 
 #: When silent members lose their vote, and their place in the cluster.
@@ -40,7 +40,7 @@ class Port:
 
 @frozen
 class EtcdSettings:
-    """What only etcd's flags can express; see :mod:`hraftd.node.etcd.etcd_ports`."""
+    """What only etcd's flags can express; see :mod:`.etcd_startup.etcd_ports`."""
 
     clients: tuple[Port, ...]
     peers: tuple[Port, ...]

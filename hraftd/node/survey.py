@@ -18,8 +18,8 @@ from hraftd.common.addresses import Address, is_loopback, parse_address
 from hraftd.common.hosts import Host
 from hraftd.common.resolver import resolve
 from hraftd.common.spelling import NATIVE, Spelling
-from hraftd.gateway.status import NodeStatus
-from hraftd.web.restricted import OTHER_TOKEN
+from hraftd.node.status import NodeStatus
+from hraftd.node.web.restricted import OTHER_TOKEN
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 from attrs import field, frozen
 
 from hraftd.common.tuning import DEFAULT_TUNING, Tuning
-from hraftd.kv.store import KeyValueStore
+from hraftd.node.kv.store import KeyValueStore
 from hraftd.node.resources.memory import MemoryLimit, memory_limit
 from hraftd.storage.sqlite_storage import SqliteStorage
 

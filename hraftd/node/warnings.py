@@ -12,7 +12,7 @@ from hraftd.node.secure_setup import weaknesses
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from hraftd.gateway.client_requests import Gateway
+    from hraftd.node.gateway.gateway import Gateway
     from hraftd.node.listening import Ports
     from hraftd.node.replica_monitor import ReplicaMonitor
     from hraftd.node.resources.quota_monitor import QuotaMonitor

@@ -16,18 +16,18 @@ from twisted.internet.defer import Deferred, succeed
 
 from hraftd.clock import steady_seconds
 from hraftd.common.markers import MarkerFile
-from hraftd.etcd_api.fallbacks.lease_sweeper import LeaseSweeper
-from hraftd.etcd_api.fallbacks.minimum_revision import MinimumRevision
-from hraftd.etcd_api.loading import load_etcd_api
-from hraftd.gateway.application import ApplicationSlot
-from hraftd.gateway.backups.stale_uploads import StaleUploads
-from hraftd.gateway.client_requests import Gateway
-from hraftd.gateway.expiry import Expiry
-from hraftd.gateway.writes.version_gate import VersionGate
 from hraftd.interfaces import StorageError
-from hraftd.node.etcd.data_directory import prepare_data_directory
-from hraftd.node.etcd.removal import RemovalCheck
-from hraftd.node.etcd.undone_restore import watch_for_undone_restore
+from hraftd.node.etcd_api.fallbacks.lease_sweeper import LeaseSweeper
+from hraftd.node.etcd_api.fallbacks.minimum_revision import MinimumRevision
+from hraftd.node.etcd_api.loading import load_etcd_api
+from hraftd.node.etcd_startup.data_directory import prepare_data_directory
+from hraftd.node.etcd_startup.removal import RemovalCheck
+from hraftd.node.etcd_startup.undone_restore import watch_for_undone_restore
+from hraftd.node.gateway.application import ApplicationSlot
+from hraftd.node.gateway.backups.stale_uploads import StaleUploads
+from hraftd.node.gateway.expiry import Expiry
+from hraftd.node.gateway.gateway import Gateway
+from hraftd.node.gateway.writes.version_gate import VersionGate
 from hraftd.node.graceful_stop import GracefulStop
 from hraftd.node.joining.contact import address_of
 from hraftd.node.joining.leaderless import LeaderlessDiagnosis
@@ -47,13 +47,13 @@ from hraftd.node.secure_setup import (
     reminders,
 )
 from hraftd.node.warnings import NodeWarnings
+from hraftd.node.web.site import HttpSite, SiteOptions
 from hraftd.peers.hello import Versions
 from hraftd.peers.inbound import PeerFactory
 from hraftd.peers.links import PeerLinks
 from hraftd.server.identity.comparison import decode_recovery
 from hraftd.server.raft_server import RaftServer
 from hraftd.storage.memory_storage import MemoryStorage
-from hraftd.web.site import HttpSite, SiteOptions
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -61,16 +61,16 @@ if TYPE_CHECKING:
 
     from twisted.application.service import Service
 
-    from hraftd.gateway.status import NodeStatus
-    from hraftd.kv.store import KeyValueStore
     from hraftd.node.joining.joiner import Joiner
+    from hraftd.node.kv.store import KeyValueStore
     from hraftd.node.listening import Listener, Ports
     from hraftd.node.logs.log_writer import LogWriter
     from hraftd.node.settings import Settings
+    from hraftd.node.status import NodeStatus
     from hraftd.node.system import System
+    from hraftd.node.web.access.audit import AuditLog
     from hraftd.security.credentials import NodeSecurity
     from hraftd.storage.sqlite_storage import SqliteStorage
-    from hraftd.web.access.audit import AuditLog
 
 
 class NodeEvents(Struct, frozen=True, kw_only=True):
@@ -314,7 +314,7 @@ def _choose_ports(
     if settings.etcd is None:
         return NativePorts(settings, security, reactor)
     # Imported here because it loads the client and the code for certificates.
-    from hraftd.node.etcd.etcd_ports import EtcdPorts
+    from hraftd.node.etcd_startup.etcd_ports import EtcdPorts
 
     return EtcdPorts(settings.etcd, reactor)
 

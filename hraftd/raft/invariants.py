@@ -3,7 +3,7 @@ Raft's safety properties, which must hold for a group of servers at every moment
 
 There is one function for each property. Each inspects the servers' current state, and
 compares the parts of their logs that all of them have in memory. Checks that need a
-history of earlier states are in :mod:`hraftd.testbed.checks.observer`.
+history of earlier states are in :mod:`hraftd.testing.testbed.checks.observer`.
 
 The algorithm does not use this module. Tests and the simulator do, and
 :exc:`InvariantViolated` is raised if a property does not hold.

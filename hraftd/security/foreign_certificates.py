@@ -9,8 +9,8 @@ to a context of its own, which trusts exactly that certificate.
 
 This grants nothing. OpenSSL still checks that the client has the certificate's key, and
 a request gets a user's rights only if the ``users`` file contains the very certificate
-(:mod:`hraftd.web.access.permissions`), however the connection was made or resumed. If
-the private callback disappears from ``ssl``, such handshakes merely fail.
+(:mod:`hraftd.node.web.access.permissions`), however the connection was made or resumed.
+If the private callback disappears from ``ssl``, such handshakes merely fail.
 """
 
 from __future__ import annotations

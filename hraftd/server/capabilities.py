@@ -77,7 +77,7 @@ class MachineCapabilities(Struct, frozen=True):
     #: Frees some of what large deletes have left, and returns whether more remains.
     free_garbage: Callable[[], bool]
     #: Returns what the state machine adds to a log index for its clients. Only the
-    #: key-value store has such an offset; see :mod:`hraftd.kv.staged_backup`.
+    #: key-value store has such an offset; see :mod:`hraftd.node.kv.staged_backup`.
     index_offset: Callable[[], int]
 
     @classmethod

@@ -4,7 +4,7 @@ Deterministic simulation of whole clusters in a single thread.
 ``python -m hraftd.simulator`` runs *schedules*. A schedule is one simulated history of
 a cluster, lasting a few seconds of virtual time. In each schedule, real
 :class:`~hraftd.server.raft_server.RaftServer` objects, with the real algorithm, store
-and :class:`~hraftd.gateway.client_requests.Gateway`, run on a simulated clock, network
+and :class:`~hraftd.node.gateway.gateway.Gateway`, run on a simulated clock, network
 and disks. The simulated parts misbehave in every way that real ones can, and in no
 other way. The invariants are checked after each event, and the responses to clients are
 checked at the end. The same seed produces the same history in any process, and a
@@ -13,7 +13,7 @@ schedule that fails prints the command that reproduces it.
 Suggested reading order:
 
 1. :mod:`hraftd.simulator.schedule`: how one schedule is built from a seed and run.
-2. :mod:`hraftd.testbed`: the simulated world, its faults, and the checks.
+2. :mod:`hraftd.testing.testbed`: the simulated world, its faults, and the checks.
 3. :mod:`~hraftd.simulator.events`: the actions of
    :mod:`~hraftd.simulator.events.operators`. :mod:`~hraftd.simulator.clients` sends
    requests.

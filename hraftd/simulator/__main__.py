@@ -28,7 +28,7 @@ from hraftd.simulator.whole.plan import THEMES
 from hraftd.simulator.whole.schedule import SECONDS as WHOLE_SECONDS
 from hraftd.simulator.whole.schedule import WholeSchedule
 from hraftd.simulator.whole.system.reactor import missing_private_names
-from hraftd.testbed.faults import KINDS
+from hraftd.testing.testbed.faults import KINDS
 
 if TYPE_CHECKING:
     from argparse import Namespace

@@ -2,7 +2,7 @@
 Simulated clients that write, compare-and-set, delete and read keys.
 
 Each client sends one request at a time, to any server, and records the response.
-Requests go through :class:`~hraftd.gateway.client_requests.Gateway`, as they do in the
+Requests go through :class:`~hraftd.node.gateway.gateway.Gateway`, as they do in the
 HTTP API. No value is written twice. If a request times out or its server exits, a write
 with an idempotency key is retried on another server. For any other request, the
 client continues under a new name, because the old request may still take effect.
@@ -19,21 +19,21 @@ from typing import TYPE_CHECKING, Any
 from attrs import define, field
 from twisted.internet.defer import Deferred
 
-from hraftd.gateway.forwarding import OnFollower
-from hraftd.gateway.reads import Consistency, ReadLevel
 from hraftd.interfaces import Applied
-from hraftd.kv.commands import Delete, Get, Set, Transaction
-from hraftd.kv.conditions import Absent, HasValue
-from hraftd.kv.results import TransactionResult
+from hraftd.node.gateway.forwarding import OnFollower
+from hraftd.node.gateway.reads import Consistency, ReadLevel
+from hraftd.node.kv.commands import Delete, Get, Set, Transaction
+from hraftd.node.kv.conditions import Absent, HasValue
+from hraftd.node.kv.results import TransactionResult
 from hraftd.raft.invariants import require
 from hraftd.server.requests.refusals import Refusal
-from hraftd.testbed.checks.linearizability import Operation, Read
+from hraftd.testing.testbed.checks.linearizability import Operation, Read
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Sequence
     from random import Random
 
-    from hraftd.testbed.machines import Machine, Running, SimulatedCluster
+    from hraftd.testing.testbed.machines import Machine, Running, SimulatedCluster
 
 #: The maximum time that a request takes to reach a server, in seconds.
 _ARRIVAL = 0.002

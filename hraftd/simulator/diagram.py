@@ -15,18 +15,18 @@ from textwrap import wrap
 from typing import TYPE_CHECKING
 from xml.etree.ElementTree import Element, SubElement, indent, tostring
 
-from hraftd.gateway.reads import ReadLevel
 from hraftd.interfaces import Applied
-from hraftd.kv.commands import Delete, Set
+from hraftd.node.gateway.reads import ReadLevel
+from hraftd.node.kv.commands import Delete, Set
 from hraftd.server.requests.refusals import Refusal
 from hraftd.simulator.story import WITHOUT_VOTE, message_label, part_of, sentences
-from hraftd.testbed.checks.linearizability import Read
+from hraftd.testing.testbed.checks.linearizability import Read
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
     from hraftd.simulator.recording import Message, Recording, State
-    from hraftd.testbed.checks.linearizability import Operation
+    from hraftd.testing.testbed.checks.linearizability import Operation
 
 #: The colour of each term, the same as on the HTML page.
 _COLOURS = ("0072b2", "e69f00", "009e73", "cc79a7", "56b4e9", "7c6d1b")

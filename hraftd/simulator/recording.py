@@ -5,7 +5,7 @@ Create a :class:`Recording` before the schedule runs. The recording wraps the ne
 methods to observe messages, the monitor's methods to observe servers, and the world's
 methods to observe pauses. As a result, there is no overhead without a recording, and
 recording a schedule does not change its history. Faults and operator actions are kept
-in the :class:`~hraftd.testbed.trace.Transcript`, which the recording enables.
+in the :class:`~hraftd.testing.testbed.trace.Transcript`, which the recording enables.
 
 For each message, the recording stores when it was sent and when its receiver handled
 it. In between, the message may have been held up by a blocked path or a paused process.
@@ -19,14 +19,14 @@ from attrs import define, evolve, field, frozen
 
 from hraftd.lab.node.labels import server_state
 from hraftd.server.timers import TICK
-from hraftd.testbed.network import Connection
+from hraftd.testing.testbed.network import Connection
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from hraftd.raft.consensus import ConsensusModule
     from hraftd.simulator.schedule import Schedule
-    from hraftd.testbed.network import MessageStream
+    from hraftd.testing.testbed.network import MessageStream
 
 
 def hear(target: object, **listeners: Callable[..., object]) -> None:

@@ -6,11 +6,11 @@ settings, what the clients do, and which faults occur. It runs for a few seconds
 virtual time, then ends all faults and checks that the cluster recovers: there is a
 leader, the logs and stores are identical, and every client has a response. Some
 schedules go on to check that the cluster also works with a slow minority
-(:mod:`hraftd.testbed.checks.liveness`).
+(:mod:`hraftd.testing.testbed.checks.liveness`).
 
-:class:`~hraftd.testbed.checks.monitor.Monitor` checks the servers after each event,
-and the clients' history is compared with the log at the end. The first violation is
-raised as :exc:`ScheduleFailed`, whose message says how to reproduce the history.
+:class:`~hraftd.testing.testbed.checks.monitor.Monitor` checks the servers after each
+event, and the clients' history is compared with the log at the end. The first violation
+is raised as :exc:`ScheduleFailed`, whose message says how to reproduce the history.
 
 If the schedule includes hung disks or low-bandwidth links, it ends with an extra check:
 a minority of the voters suffer those two kinds of fault for seven seconds, and every
@@ -29,7 +29,7 @@ from twisted.logger import ILogObserver, LogLevel, formatEvent, globalLogPublish
 from zope.interface import implementer
 
 from hraftd.common.tuning import DEFAULT_TUNING
-from hraftd.gateway.reads import ReadLevel
+from hraftd.node.gateway.reads import ReadLevel
 from hraftd.raft.configuration import Suffrage
 from hraftd.raft.invariants import require
 from hraftd.raft.ready import Timing
@@ -41,22 +41,22 @@ from hraftd.simulator.clients import Clients
 from hraftd.simulator.events.founders import Founders
 from hraftd.simulator.events.operators import ACTIONS, MOVE_ALL, TAKE_DOWN, Operators
 from hraftd.simulator.failures import ScheduleFailed, command_line, explain
-from hraftd.testbed.checks.histories import check_history
-from hraftd.testbed.checks.liveness import DegradedMinority
-from hraftd.testbed.checks.monitor import Monitor, state_of
-from hraftd.testbed.clock import World
-from hraftd.testbed.faults import FASTEST, KINDS, SLOWEST, Faults
-from hraftd.testbed.machines import SimulatedCluster
-from hraftd.testbed.storage import FAST
-from hraftd.testbed.trace import Transcript
+from hraftd.testing.testbed.checks.histories import check_history
+from hraftd.testing.testbed.checks.liveness import DegradedMinority
+from hraftd.testing.testbed.checks.monitor import Monitor, state_of
+from hraftd.testing.testbed.clock import World
+from hraftd.testing.testbed.faults import FASTEST, KINDS, SLOWEST, Faults
+from hraftd.testing.testbed.machines import SimulatedCluster
+from hraftd.testing.testbed.storage import FAST
+from hraftd.testing.testbed.trace import Transcript
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from twisted.logger import LogEvent
 
-    from hraftd.testbed.checks.linearizability import Operation
-    from hraftd.testbed.clock import Process
+    from hraftd.testing.testbed.checks.linearizability import Operation
+    from hraftd.testing.testbed.clock import Process
 
 __all__ = ["SECONDS", "Schedule", "ScheduleFailed"]
 

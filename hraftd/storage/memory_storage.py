@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Concatenate
 from twisted.internet.defer import Deferred, fail, maybeDeferred, succeed
 from zope.interface import implementer
 
-from hraftd.encoding.entries import encode_payload
+from hraftd.common.encoding.entries import encode_payload
 from hraftd.interfaces import IStorage, PersistentState, StorageError
 from hraftd.raft.messages import HardState
 from hraftd.storage.generations import Generations

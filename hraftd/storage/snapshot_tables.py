@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from hraftd.encoding.entries import CodecError, decode_payload, encode_payload
+from hraftd.common.encoding.entries import CodecError, decode_payload, encode_payload
 from hraftd.raft.configuration import Configuration
 from hraftd.raft.messages import Snapshot
 from hraftd.raft.snapshot_digest import SnapshotDigest

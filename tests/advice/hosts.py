@@ -26,7 +26,7 @@ from hraftd.security.credentials import NodeSecurity
 from hraftd.simulator.whole.system.disk import SimulatedStorage
 from hraftd.simulator.whole.system.network import Network
 from hraftd.simulator.whole.system.reactor import SimulatedReactor
-from hraftd.testbed.clock import World
+from hraftd.testing.testbed.clock import World
 from tests.tools.reactors import SynchronousReactor as WithThreads
 
 if TYPE_CHECKING:

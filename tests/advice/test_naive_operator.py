@@ -34,9 +34,9 @@ from hraftd.cli.dispatch import perform, prepare
 from hraftd.cli.exit_codes import CommandError
 from hraftd.cli.offline import recover
 from hraftd.cli.output import Screen
-from hraftd.gateway.status import NodeStatus
 from hraftd.node.recovery import CannotRecover, stopped_node
 from hraftd.node.recovery_source import RunningMember
+from hraftd.node.status import NodeStatus
 from hraftd.server.advice import START_OVER
 from tests.etcd_api.etcd_files import database, key_value, log, position, restore
 from tests.tools.seeds import SEED

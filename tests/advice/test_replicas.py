@@ -9,7 +9,7 @@ import pytest
 from attrs import evolve
 
 from hraftd.common.releases import CURRENT
-from hraftd.kv.records import record_of
+from hraftd.node.kv.records import record_of
 from hraftd.node.recovery import stopped_node
 from hraftd.peers.links import PeerLinks
 from hraftd.server.advice import endpoints_of_others

@@ -11,10 +11,10 @@ from zope.interface.verify import verifyObject
 
 from hraftd.cli.exit_codes import DONE
 from hraftd.cli.process import run_command
-from hraftd.gateway.status import NodeStatus
 from hraftd.interfaces import IFloorStorage
 from hraftd.node.joining.joiner import LEADER_TIMEOUT
 from hraftd.node.recovery_source import RunningMember
+from hraftd.node.status import NodeStatus
 from hraftd.server.identity.floor_raising import RAISE_SECONDS
 from hraftd.server.identity.lineage import LineageGuard
 from hraftd.storage.floor_file import FloorFile

@@ -12,7 +12,7 @@ import pytest
 
 from hraftd.cli.client.authorities import missed_steps
 from hraftd.cli.client.members import _Member, _member_warnings
-from hraftd.gateway.status import ListedMember, NodeStatus
+from hraftd.node.status import ListedMember, NodeStatus
 from hraftd.security import certificates
 from hraftd.security.directory import make_directory
 from tests.security.authority import Authority

@@ -24,7 +24,7 @@ from hraftd.cli.exit_codes import (
 )
 from hraftd.client import Client, Compacted
 from hraftd.client.failover.retry import Session
-from hraftd.gateway.limits import Limits
+from hraftd.node.gateway.limits import Limits
 
 from . import Ran, Shell, Terminal
 

@@ -26,8 +26,8 @@ from hraftd.cli.client.survey import Survey, lacks_leader
 from hraftd.cli.exit_codes import FAILED, UNAVAILABLE
 from hraftd.client import OutcomeUnknown, Unavailable
 from hraftd.client.transport.transport_errors import NotSent
-from hraftd.gateway.cluster_changes import ClusterChanges
-from hraftd.gateway.status import ListedMember, NodeStatus
+from hraftd.node.gateway.cluster_changes import ClusterChanges
+from hraftd.node.status import ListedMember, NodeStatus
 from hraftd.security.certificates import digest_of_issuer, digest_of_trusted
 from hraftd.security.directory import make_directory, read_directory
 from hraftd.server.identity.other_clusters import OtherCluster

@@ -12,8 +12,8 @@ from twisted.logger import LogLevel
 from twisted.scripts.twistd import ServerOptions
 
 from hraftd.cli.node.options import Options
-from hraftd.gateway.forwarding import OnFollower
-from hraftd.gateway.reads import ReadLevel
+from hraftd.node.gateway.forwarding import OnFollower
+from hraftd.node.gateway.reads import ReadLevel
 from hraftd.node.node import Settings
 from hraftd.raft.configuration import Server, Suffrage
 from hraftd.raft.ready import Timing

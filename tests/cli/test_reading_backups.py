@@ -17,10 +17,10 @@ from hraftd.cli.dispatch import perform, prepare
 from hraftd.cli.exit_codes import CONDITION_FAILED, FAILED, USAGE, CommandError
 from hraftd.cli.offline.backups import inspect
 from hraftd.cli.output import Screen
-from hraftd.gateway.backups.backup_file import BackupHeader, BackupReader, frame
-from hraftd.kv.codec import encode_command
-from hraftd.kv.commands import Set, Timestamped
-from hraftd.kv.store import KeyValueStore
+from hraftd.node.gateway.backups.backup_file import BackupHeader, BackupReader, frame
+from hraftd.node.kv.codec import encode_command
+from hraftd.node.kv.commands import Set, Timestamped
+from hraftd.node.kv.store import KeyValueStore
 from tests.released.stored import listing
 
 RELEASED = Path(__file__).parent.parent / "released"

@@ -18,9 +18,9 @@ import pytest
 from hraftd.cli.exit_codes import DONE, FAILED
 from hraftd.cli.offline.recover import WARNING
 from hraftd.cli.process import run_command
-from hraftd.kv.accounts import Accounts
-from hraftd.kv.codec import encode_command
-from hraftd.kv.commands import Set, SetAccounts
+from hraftd.node.kv.accounts import Accounts
+from hraftd.node.kv.codec import encode_command
+from hraftd.node.kv.commands import Set, SetAccounts
 from hraftd.raft.configuration import Configuration, Server, Suffrage
 from hraftd.raft.messages import Entry, HardState
 from hraftd.storage.database import Database

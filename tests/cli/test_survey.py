@@ -18,7 +18,7 @@ from twisted.internet.protocol import Factory, Protocol
 from twisted.web.resource import Resource
 from twisted.web.server import Site
 
-from hraftd.gateway.backups.backup_file import keys_in
+from hraftd.node.gateway.backups.backup_file import keys_in
 from tests.tools.seeds import SEED
 
 from . import Shell

@@ -9,8 +9,8 @@ from twisted.web.client import Agent
 
 from hraftd.client import Client
 from hraftd.client.transport.agents import new_pool
-from hraftd.kv.codec import encode_command
-from hraftd.kv.commands import Delete, Set
+from hraftd.node.kv.codec import encode_command
+from hraftd.node.kv.commands import Delete, Set
 from tests.tools.servers import member
 from tests.tools.site_cluster import SiteCluster
 

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 from twisted.internet.defer import Deferred
 
 from hraftd.client.transport.waiters import sleep
-from hraftd.gateway.expiry import Expiry
+from hraftd.node.gateway.expiry import Expiry
 from tests.client import A, World
 from tests.web import OneNode
 

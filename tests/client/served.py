@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 from twisted.internet.task import Clock, LoopingCall
 
 from hraftd.client.threaded.background import Background
-from hraftd.gateway.expiry import Expiry
+from hraftd.node.gateway.expiry import Expiry
 from hraftd.security.credentials import NodeSecurity
 from hraftd.security.tls import TlsFactory
 from tests.tools.sites import build_site

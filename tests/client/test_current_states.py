@@ -9,9 +9,9 @@ from twisted.internet.defer import CancelledError, Deferred
 
 from hraftd.client import Closed, Unavailable, transactions
 from hraftd.client.streams.event_stream import HEARTBEAT_SECONDS
-from hraftd.kv.commands import Delete, Set
-from hraftd.web.routes import watch as watch_route
-from hraftd.web.watching.watcher import ALIVE_SECONDS, Watcher
+from hraftd.node.kv.commands import Delete, Set
+from hraftd.node.web.routes import watch as watch_route
+from hraftd.node.web.watching.watcher import ALIVE_SECONDS, Watcher
 from tests.client import HEAD, A, B, FakeResponse, World, chunk
 from tests.client.chaos import KEYS, Chaos, MirroredCluster
 from tests.client.listings import read_prefix

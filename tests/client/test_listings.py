@@ -7,7 +7,7 @@ from attrs import evolve
 from twisted.internet.defer import Deferred
 
 from hraftd.client import Compacted
-from hraftd.kv.commands import Delete, Set
+from hraftd.node.kv.commands import Delete, Set
 from tests.client.chaos import KEYS, MirroredCluster
 from tests.tools.servers import member
 

@@ -4,7 +4,7 @@ import pytest
 from twisted.internet.defer import Deferred, fail, succeed
 
 from hraftd.client import Delete, Refused
-from hraftd.client.locking.keepalive import LIMIT_VALUE_PREFIX
+from hraftd.client.locking.removal import LIMIT_VALUE_PREFIX
 from tests.client.real_world import RealWorld
 
 pytestmark = pytest.mark.medium

@@ -19,7 +19,7 @@ from twisted.internet.defer import CancelledError
 from twisted.internet.protocol import Protocol
 
 from hraftd.client import HraftdError, LockLost
-from hraftd.gateway.expiry import Expiry
+from hraftd.node.gateway.expiry import Expiry
 from tests.client import A, World
 from tests.tools.seeds import SEED
 from tests.web import OneNode, connect

@@ -6,8 +6,8 @@ import pytest
 
 from hraftd.client import Delete, Refused, Set, Unavailable
 from hraftd.client.locking import acquisition, lock_queue
-from hraftd.client.locking.keepalive import LIMIT_VALUE_PREFIX
 from hraftd.client.locking.queue_reader import QueueReader
+from hraftd.client.locking.removal import LIMIT_VALUE_PREFIX
 from hraftd.client.responses import Item
 from tests.client import A, FakeResponse, World
 from tests.client.real_world import (

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from hraftd.client import Absent, HasValue, VersionedValue
-from hraftd.client.locking.keepalive import LIMIT_VALUE_PREFIX
+from hraftd.client.locking.removal import LIMIT_VALUE_PREFIX
 from hraftd.client.locking.targets import Limits, Slots
 from tests.client.real_world import RealWorld, record_requests
 

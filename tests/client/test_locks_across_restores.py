@@ -4,12 +4,12 @@ import pytest
 from twisted.internet.defer import Deferred
 
 from hraftd.client import Get
-from hraftd.kv.codec import decode_command, encode_command
-from hraftd.kv.commands import BackupChunk, Delete, Set, Timestamped, Transaction
-from hraftd.kv.conditions import Absent
-from hraftd.kv.records import versioned
-from hraftd.kv.staged_backup import encode_restore_name
-from hraftd.kv.store import KeyValueStore
+from hraftd.node.kv.codec import decode_command, encode_command
+from hraftd.node.kv.commands import BackupChunk, Delete, Set, Timestamped, Transaction
+from hraftd.node.kv.conditions import Absent
+from hraftd.node.kv.records import versioned
+from hraftd.node.kv.staged_backup import encode_restore_name
+from hraftd.node.kv.store import KeyValueStore
 from hraftd.raft.errors import TransferInProgress
 from tests.kv.backups import Restored
 from tests.tools.virtual_cluster import cluster

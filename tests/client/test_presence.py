@@ -10,7 +10,7 @@ from twisted.internet.defer import Deferred
 
 from hraftd.client import ChangedAt, Expire, HasValue, Refused, Set
 from hraftd.client.transport.waiters import sleep
-from hraftd.gateway.writes.version_gate import VersionGate
+from hraftd.node.gateway.writes.version_gate import VersionGate
 from tests.client import LOST, RENEWED, A, FakeResponse, World, found
 from tests.client.real_world import RealWorld, leave, take
 

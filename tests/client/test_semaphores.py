@@ -11,7 +11,7 @@ from twisted.internet.defer import Deferred, gatherResults
 
 from hraftd import AsyncClient, Client
 from hraftd.client import LockLost, NotAcquired, OutcomeUnknown, Refused, Set
-from hraftd.client.locking.keepalive import LIMIT_VALUE_PREFIX
+from hraftd.client.locking.removal import LIMIT_VALUE_PREFIX
 from hraftd.client.transport.waiters import sleep
 from tests.client import A, World
 from tests.client.real_world import (

@@ -7,7 +7,7 @@ from datetime import timedelta
 import pytest
 
 from hraftd.client import Expire, Refused, Set, VersionedValue
-from hraftd.gateway.writes.version_gate import VersionGate
+from hraftd.node.gateway.writes.version_gate import VersionGate
 from tests.client.real_world import RealWorld
 
 pytestmark = pytest.mark.usefixtures("both_transports")

@@ -6,12 +6,12 @@ from random import Random
 
 from twisted.internet.task import Clock
 
-from hraftd.kv.codec import encode_command
-from hraftd.kv.commands import Timestamped
-from hraftd.kv.etcd.batches import EtcdBatch
-from hraftd.kv.etcd.commands import EtcdCommand
-from hraftd.kv.etcd.requests import Put
-from hraftd.kv.store import KeyValueStore
+from hraftd.node.kv.codec import encode_command
+from hraftd.node.kv.commands import Timestamped
+from hraftd.node.kv.etcd.batches import EtcdBatch
+from hraftd.node.kv.etcd.commands import EtcdCommand
+from hraftd.node.kv.etcd.requests import Put
+from hraftd.node.kv.store import KeyValueStore
 from hraftd.server.raft_server import RaftServer
 from hraftd.storage.memory_storage import MemoryStorage
 from tests.tools.peers import build_links

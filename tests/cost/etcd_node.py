@@ -7,7 +7,7 @@ import json
 from twisted.internet.task import Clock
 
 from hraftd.common.tuning import DEFAULT_TUNING
-from hraftd.gateway.expiry import Expiry
+from hraftd.node.gateway.expiry import Expiry
 from tests.tools.etcd_json import decoded, encoded
 from tests.web import Browser, OneNode
 

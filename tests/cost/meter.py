@@ -12,7 +12,7 @@ import hraftd
 _PACKAGE = Path(hraftd.__file__).parent
 
 #: These play the world around a node, and call it as a reactor would.
-_SURROUNDINGS = str(_PACKAGE / "simulator"), str(_PACKAGE / "testbed")
+_SURROUNDINGS = str(_PACKAGE / "simulator"), str(_PACKAGE / "testing" / "testbed")
 _PRODUCT = str(_PACKAGE)
 
 

@@ -6,7 +6,7 @@ from random import Random
 from unittest.mock import patch
 
 from hraftd.common.tuning import Tuning
-from hraftd.kv import records
+from hraftd.node.kv import records
 from tests.cost.etcd_node import EtcdNode
 from tests.tools.etcd_json import encoded, prefix
 

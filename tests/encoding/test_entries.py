@@ -10,7 +10,7 @@ from attrs import evolve
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from hraftd.encoding.entries import (
+from hraftd.common.encoding.entries import (
     FORMAT,
     CodecError,
     decode_configuration,

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from hraftd.encoding.nesting import MAX_NESTING, is_nested_too_deeply
+from hraftd.common.encoding.nesting import MAX_NESTING, is_nested_too_deeply
 
 
 @pytest.mark.parametrize(("opening", "closing"), [("[", "]"), ('{"a]":', "}")])

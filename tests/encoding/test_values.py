@@ -8,8 +8,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from hraftd.encoding.entries import CodecError
-from hraftd.encoding.values import MAX_DEPTH, decode_value, encode_value
+from hraftd.common.encoding.entries import CodecError
+from hraftd.common.encoding.values import MAX_DEPTH, decode_value, encode_value
 
 VALUES = st.recursive(
     st.none()

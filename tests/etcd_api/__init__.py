@@ -1,4 +1,4 @@
-"""Tests of :mod:`hraftd.etcd_api`."""
+"""Tests of :mod:`hraftd.node.etcd_api`."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ from typing import Any
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
-from hraftd.etcd_api.fallbacks.lease_sweeper import LeaseSweeper
-from hraftd.gateway.expiry import Expiry
+from hraftd.node.etcd_api.fallbacks.lease_sweeper import LeaseSweeper
+from hraftd.node.gateway.expiry import Expiry
 from tests.web import Answer, Browser, OneNode
 from tests.web.streams import Stream
 

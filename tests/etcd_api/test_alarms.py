@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from hraftd.etcd_api.execution import ALARM_SECONDS
+from hraftd.node.etcd_api.execution import ALARM_SECONDS
 from tests.etcd_api import b64, kv
 from tests.etcd_api.auth import EtcdNode
 from tests.etcd_api.grpc import Client

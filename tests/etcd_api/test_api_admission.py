@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 from twisted.internet.defer import Deferred
 
-from hraftd.etcd_api.wire import LONG_BYTES
+from hraftd.node.etcd_api.wire import LONG_BYTES
 from tests.etcd_api import kv
 from tests.node.small_node import SmallNode
 from tests.web import received

@@ -8,7 +8,7 @@ from base64 import encodebytes
 import pytest
 
 from hraftd.common.tuning import Tuning
-from hraftd.kv.commands import Set
+from hraftd.node.kv.commands import Set
 from tests.etcd_api import WithNode, b64, kv
 from tests.tools.grpc_codes import Code
 

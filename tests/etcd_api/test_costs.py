@@ -49,7 +49,8 @@ from twisted.internet.task import Clock
 from tests.web import Browser, OneNode
 
 def imported():
-    return len({"hraftd.etcd_api.api", "hraftd.etcd_api.wire"} & sys.modules.keys())
+    names = {"hraftd.node.etcd_api.api", "hraftd.node.etcd_api.wire"}
+    return len(names & sys.modules.keys())
 
 clock = Clock()
 site = OneNode(clock).site

@@ -8,9 +8,9 @@ from itertools import product
 import pytest
 from twisted.trial.unittest import SynchronousTestCase
 
-from hraftd.gateway.pending import Pending
-from hraftd.kv.etcd.commands import EtcdCommand
-from hraftd.kv.etcd.requests import Put
+from hraftd.node.gateway.pending import Pending
+from hraftd.node.kv.etcd.commands import EtcdCommand
+from hraftd.node.kv.etcd.requests import Put
 from hraftd.raft.messages import AppendEntries
 from hraftd.server.requests.refusals import unknown
 from hraftd.server.timers import TICK

@@ -4,8 +4,8 @@ import json
 from base64 import b64decode
 from urllib.parse import quote
 
-from hraftd.kv.codec import encode_command
-from hraftd.kv.commands import Delete, Set
+from hraftd.node.kv.codec import encode_command
+from hraftd.node.kv.commands import Delete, Set
 from tests.etcd_api import WithNode, b64, kv
 from tests.etcd_api.watches import results
 from tests.kv.stores import restore

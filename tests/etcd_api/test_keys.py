@@ -10,12 +10,12 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from hraftd.common.steps import STEP_DELAY_SECONDS
 from hraftd.common.tuning import DEFAULT_TUNING, Tuning
-from hraftd.gateway.forwarding import OnFollower
-from hraftd.kv.codec import encode_command
-from hraftd.kv.commands import ETCD_BATCH_VERSION, Delete, Set
-from hraftd.kv.etcd import view
-from hraftd.kv.etcd.commands import EtcdCommand
-from hraftd.kv.etcd.requests import Put
+from hraftd.node.gateway.forwarding import OnFollower
+from hraftd.node.kv.codec import encode_command
+from hraftd.node.kv.commands import ETCD_BATCH_VERSION, Delete, Set
+from hraftd.node.kv.etcd import view
+from hraftd.node.kv.etcd.commands import EtcdCommand
+from hraftd.node.kv.etcd.requests import Put
 from hraftd.server.requests.error_codes import ErrorCode
 from hraftd.server.requests.refusals import unavailable, unknown
 from tests.etcd_api import WithNode, b64, kv

@@ -12,9 +12,9 @@ from twisted.logger import capturedLogs, formatEvent
 
 from hraftd.common.steps import STEP_DELAY_SECONDS
 from hraftd.common.tuning import Tuning
-from hraftd.etcd_api import execution
-from hraftd.kv.etcd import keys
-from hraftd.web.connections.backpressure import STALLED_TICKS, TICK_SECONDS, Output
+from hraftd.node.etcd_api import execution
+from hraftd.node.kv.etcd import keys
+from hraftd.node.web.connections.backpressure import STALLED_TICKS, TICK_SECONDS, Output
 from tests.etcd_api import WithNode, b64, kv
 from tests.etcd_api.grpc import Client, framed, message, parse
 from tests.tools.grpc_codes import Code

@@ -9,16 +9,16 @@ import pytest
 from twisted.logger import capturedLogs
 
 from hraftd.common.tuning import Tuning
-from hraftd.gateway import expiry
-from hraftd.gateway.etcd import lease_crowds
-from hraftd.kv.codec import encode_command
-from hraftd.kv.commands import Expire, RenewLeases, Set, Timestamped, Transaction
-from hraftd.kv.etcd import leases
-from hraftd.kv.etcd.batches import EtcdBatch
-from hraftd.kv.etcd.commands import EtcdCommand
-from hraftd.kv.etcd.layout import KEYS
-from hraftd.kv.etcd.requests import Grant, KeepAlive, Put
-from hraftd.kv.store import KeyValueStore
+from hraftd.node.gateway import expiry
+from hraftd.node.gateway.etcd import lease_crowds
+from hraftd.node.kv.codec import encode_command
+from hraftd.node.kv.commands import Expire, RenewLeases, Set, Timestamped, Transaction
+from hraftd.node.kv.etcd import leases
+from hraftd.node.kv.etcd.batches import EtcdBatch
+from hraftd.node.kv.etcd.commands import EtcdCommand
+from hraftd.node.kv.etcd.layout import KEYS
+from hraftd.node.kv.etcd.requests import Grant, KeepAlive, Put
+from hraftd.node.kv.store import KeyValueStore
 from tests.laws.nodes import etcd, running
 from tests.tools.etcd_json import prefix
 from tests.tools.seeds import SEED

@@ -7,8 +7,8 @@ import json
 import pytest
 from twisted.trial.unittest import SynchronousTestCase
 
-from hraftd.kv.codec import encode_command
-from hraftd.kv.commands import Set
+from hraftd.node.kv.codec import encode_command
+from hraftd.node.kv.commands import Set
 from tests.etcd_api import WithNode, b64, kv
 from tests.tools.site_cluster import SiteCluster
 

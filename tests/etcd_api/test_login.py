@@ -8,9 +8,9 @@ from hashlib import sha256
 
 import pytest
 
+from hraftd.node.web.access.login_throttle import FIRST
 from hraftd.security import tokens
 from hraftd.security.users import Users, basic_authorization, user_line
-from hraftd.web.access.login_throttle import FIRST
 from tests.etcd_api import b64
 from tests.web import received
 from tests.web.secure import SecureNodes, request

@@ -14,11 +14,11 @@ from attrs import define, evolve
 from twisted.internet.task import Clock
 
 from hraftd.common.releases import CURRENT, UNKNOWN, PeerVersion
-from hraftd.etcd_api.members import MAX_UNSTARTED
-from hraftd.gateway import forwarding
-from hraftd.gateway.etcd.roster import MAX_REMOVED
-from hraftd.gateway.etcd.roster_keeper import REMOVAL_SECONDS, RosterKeeper
-from hraftd.gateway.writes.version_gate import VersionGate
+from hraftd.node.etcd_api.members import MAX_UNSTARTED
+from hraftd.node.gateway import forwarding
+from hraftd.node.gateway.etcd.roster import MAX_REMOVED
+from hraftd.node.gateway.etcd.roster_keeper import REMOVAL_SECONDS, RosterKeeper
+from hraftd.node.gateway.writes.version_gate import VersionGate
 from hraftd.raft.messages import AppendEntries
 from hraftd.security.users import basic_authorization
 from tests.etcd_api import WithNode, b64, kv

@@ -6,9 +6,9 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 from twisted.internet.task import Clock
 
+from hraftd.node.web.context import Urls
+from hraftd.node.web.site import HttpSite
 from hraftd.server.monitoring.stats import PeerTraffic
-from hraftd.web.context import Urls
-from hraftd.web.site import HttpSite
 from tests.etcd_api.auth import EtcdNode
 from tests.etcd_api.grpc import Client, framed, message
 from tests.tools.servers import member

@@ -10,8 +10,8 @@ import pytest
 
 from hraftd.common.steps import STEP_DELAY_SECONDS
 from hraftd.common.tuning import DEFAULT_TUNING, Tuning
-from hraftd.kv.etcd import view
-from hraftd.kv.history import History
+from hraftd.node.kv.etcd import view
+from hraftd.node.kv.history import History
 from tests.etcd_api import WithNode, b64, kv
 from tests.etcd_api.watches import results
 from tests.kv.forgetting import forget_previous_values

@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from hraftd.etcd_api.protocol import ENUMS, MESSAGES, METHODS
+from hraftd.node.etcd_api.protocol import ENUMS, MESSAGES, METHODS
 from tests.etcd_api import b64, kv
 from tests.etcd_api.auth import EtcdNode
 from tests.web.streams import Stream

@@ -5,8 +5,8 @@ from itertools import product
 import msgspec
 import pytest
 
-from hraftd.etcd_api.response_sizes import etcd_size
-from hraftd.kv.etcd.requests import Txn
+from hraftd.node.etcd_api.response_sizes import etcd_size
+from hraftd.node.kv.etcd.requests import Txn
 from tests.etcd_api import WithNode, b64, kv
 
 pytestmark = pytest.mark.medium

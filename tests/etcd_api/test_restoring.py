@@ -10,13 +10,13 @@ from struct import pack
 
 import pytest
 
-from hraftd.etcd_api.snapshots.bbolt import Reader, Writer
-from hraftd.etcd_api.snapshots.restoring import RestoredState, Unsuitable
-from hraftd.etcd_api.snapshots.schema import Damaged
-from hraftd.etcd_api.snapshots.wal import restored_members
-from hraftd.gateway.limits import Limits
-from hraftd.kv.etcd.layout import KEYS, LEASED, KeyValue
-from hraftd.kv.store import KeyValueStore
+from hraftd.node.etcd_api.snapshots.bbolt import Reader, Writer
+from hraftd.node.etcd_api.snapshots.restoring import RestoredState, Unsuitable
+from hraftd.node.etcd_api.snapshots.schema import Damaged
+from hraftd.node.etcd_api.snapshots.wal import restored_members
+from hraftd.node.gateway.limits import Limits
+from hraftd.node.kv.etcd.layout import KEYS, LEASED, KeyValue
+from hraftd.node.kv.store import KeyValueStore
 from tests.etcd_api.etcd_files import (
     BRANCH,
     LEAF,

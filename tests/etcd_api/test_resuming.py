@@ -12,19 +12,19 @@ import pytest
 
 from hraftd.common.steps import run_to_completion
 from hraftd.common.tuning import Tuning
-from hraftd.etcd_api.watching import EtcdWatcher
-from hraftd.kv.codec import encode_command
-from hraftd.kv.commands import Delete, Set, Timestamped
-from hraftd.kv.etcd.commands import EtcdCommand
-from hraftd.kv.etcd.deletions import Deletions
-from hraftd.kv.etcd.layout import KEYS, span_of
-from hraftd.kv.etcd.requests import DeleteRange, Put
-from hraftd.kv.etcd.resuming import MissedChanges, SharedWalks
-from hraftd.kv.store import KeyValueStore
-from hraftd.kv.undo import Forgotten
-from hraftd.web.watching import watchers as scheduling
-from hraftd.web.watching.watcher import ALIVE_SECONDS
-from hraftd.web.watching.watchers import Watchers
+from hraftd.node.etcd_api.watching import EtcdWatcher
+from hraftd.node.kv.codec import encode_command
+from hraftd.node.kv.commands import Delete, Set, Timestamped
+from hraftd.node.kv.etcd.commands import EtcdCommand
+from hraftd.node.kv.etcd.deletions import Deletions
+from hraftd.node.kv.etcd.layout import KEYS, span_of
+from hraftd.node.kv.etcd.requests import DeleteRange, Put
+from hraftd.node.kv.etcd.resuming import MissedChanges, SharedWalks
+from hraftd.node.kv.store import KeyValueStore
+from hraftd.node.kv.undo import Forgotten
+from hraftd.node.web.watching import watchers as scheduling
+from hraftd.node.web.watching.watcher import ALIVE_SECONDS
+from hraftd.node.web.watching.watchers import Watchers
 from tests.etcd_api import WithNode, b64, kv
 from tests.etcd_api.watches import load, results
 from tests.kv.forgetting import forget_previous_values

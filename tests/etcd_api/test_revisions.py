@@ -5,12 +5,12 @@ from __future__ import annotations
 import pytest
 
 from hraftd.common.tuning import Tuning
-from hraftd.etcd_api.fallbacks.minimum_revision import raise_revision
-from hraftd.kv.codec import encode_command
-from hraftd.kv.commands import Delete, Set, Timestamped
-from hraftd.kv.etcd.commands import EtcdCommand
-from hraftd.kv.etcd.requests import Grant, Put
-from hraftd.kv.store import KeyValueStore
+from hraftd.node.etcd_api.fallbacks.minimum_revision import raise_revision
+from hraftd.node.kv.codec import encode_command
+from hraftd.node.kv.commands import Delete, Set, Timestamped
+from hraftd.node.kv.etcd.commands import EtcdCommand
+from hraftd.node.kv.etcd.requests import Grant, Put
+from hraftd.node.kv.store import KeyValueStore
 from tests.etcd_api import WithNode, b64, kv
 from tests.etcd_api.watches import load, results
 

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from twisted.trial.unittest import SynchronousTestCase
 
-from hraftd.kv.etcd.layout import name_of, shared_prefix
+from hraftd.node.kv.etcd.layout import name_of, shared_prefix
 from hraftd.server.health import Health
 from tests.etcd_api import b64, kv
 from tests.web import received

@@ -10,11 +10,11 @@ from twisted.internet.interfaces import ISystemHandle
 from zope.interface import alsoProvides
 
 from hraftd.common.tuning import Tuning
-from hraftd.etcd_api.execution import WAIT_SECONDS
+from hraftd.node.etcd_api.execution import WAIT_SECONDS
+from hraftd.node.web.watching.sharing import SentCache
+from hraftd.node.web.watching.watcher import ALIVE_SECONDS
+from hraftd.node.web.watching.watchers import MAX_WATCHERS, Watchers
 from hraftd.server.health import Health
-from hraftd.web.watching.sharing import SentCache
-from hraftd.web.watching.watcher import ALIVE_SECONDS
-from hraftd.web.watching.watchers import MAX_WATCHERS, Watchers
 from tests.etcd_api import WithNode, b64, kv
 from tests.etcd_api.watches import results
 from tests.web.streams import Stream

@@ -6,7 +6,7 @@ import json
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
-    from hraftd.kv.store import KeyValueStore
+    from hraftd.node.kv.store import KeyValueStore
 
 
 def load(store: KeyValueStore, chunks: list[bytes]) -> None:

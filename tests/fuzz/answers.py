@@ -16,7 +16,7 @@ from twisted.internet.testing import StringTransport
 from twisted.protocols import amp
 from twisted.python.failure import Failure
 
-from hraftd.encoding.entries import CodecError
+from hraftd.common.encoding.entries import CodecError
 from hraftd.errors import LeaderUnreachable
 from hraftd.peers.client_commands import DECLINED
 from hraftd.peers.hello import Greeting, HelloRefused, Welcome

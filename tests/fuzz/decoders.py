@@ -19,12 +19,12 @@ from attrs import frozen
 
 from hraftd.cli.offline.members_file import read_members
 from hraftd.common.addresses import parse_address
-from hraftd.encoding import entries as codec
-from hraftd.encoding.entries import CodecError
+from hraftd.common.encoding import entries as codec
+from hraftd.common.encoding.entries import CodecError
 from hraftd.interfaces import Applied, ReadConfirmation
-from hraftd.kv.codec import decode_command, encode_command
-from hraftd.kv.commands import Set
-from hraftd.kv.store import KeyValueStore
+from hraftd.node.kv.codec import decode_command, encode_command
+from hraftd.node.kv.commands import Set
+from hraftd.node.kv.store import KeyValueStore
 from hraftd.node.recovery import CannotRecover
 from hraftd.peers import arguments
 from hraftd.peers.client_commands import (

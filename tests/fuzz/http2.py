@@ -22,9 +22,9 @@ from random import Random
 
 import hpack
 
-from hraftd.etcd_api.grpc import headers, http2
-from hraftd.etcd_api.grpc.headers import Decoder
-from hraftd.etcd_api.grpc.http2 import WINDOW_BYTES, Http2, Http2Error, Reason
+from hraftd.node.etcd_api.grpc import headers, http2
+from hraftd.node.etcd_api.grpc.headers import Decoder
+from hraftd.node.etcd_api.grpc.http2 import WINDOW_BYTES, Http2, Http2Error, Reason
 from tests.etcd_api.grpc.frames import (
     DATA,
     END,

@@ -14,12 +14,12 @@ from typing import TYPE_CHECKING
 from twisted.internet.error import ConnectionLost
 from twisted.python.failure import Failure
 
-from hraftd.gateway.limits import Limits
-from hraftd.kv.store import KeyValueStore
+from hraftd.node.gateway.limits import Limits
+from hraftd.node.kv.store import KeyValueStore
+from hraftd.node.web.routes.cluster import ClusterAPI
+from hraftd.node.web.routes.keys import KeyAPI
+from hraftd.node.web.site import HttpSite
 from hraftd.server.requests.error_codes import ErrorCode
-from hraftd.web.routes.cluster import ClusterAPI
-from hraftd.web.routes.keys import KeyAPI
-from hraftd.web.site import HttpSite
 from tests.tools.sites import build_gateway, build_site
 from tests.web import OneNode, connect
 
@@ -49,7 +49,7 @@ def routes() -> list[bytes]:
 
 
 class Requests(Attempts):
-    silent = ("hraftd.web", "twisted.web")
+    silent = ("hraftd.node.web", "twisted.web")
     #: Whether to use the real node or the scripted server; ``None`` alternates.
     real: bool | None = None
 

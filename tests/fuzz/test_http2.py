@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from hraftd.etcd_api.grpc import http2
+from hraftd.node.etcd_api.grpc import http2
 from tests.tools.seeds import SEED
 
 from .http2 import check, seed_inputs

@@ -10,9 +10,9 @@ from twisted.internet.testing import StringTransport
 
 from hraftd.cli.tap import Options
 from hraftd.common.addresses import parse_address
+from hraftd.node.web.connections.channel import Channel
 from hraftd.peers.arguments import Count
 from hraftd.peers.inbound import InboundPeer, PeerFactory
-from hraftd.web.connections.channel import Channel
 from tests.tools.seeds import SEED
 from tests.web import OneNode
 
@@ -135,7 +135,9 @@ class TestPlantedBugs:
     def test_leaked_http_connection_is_detected(
         self, monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        monkeypatch.setattr("hraftd.web.site.HttpSite.channel_lost", lambda *_: None)
+        monkeypatch.setattr(
+            "hraftd.node.web.site.HttpSite.channel_lost", lambda *_: None
+        )
         with pytest.raises(AssertionError):
             Requests(1).send(10)
 
@@ -153,7 +155,7 @@ class TestRegressions:
         site = OneNode(Clock()).site
         transport = StringTransport()
         channel = site.buildProtocol(None)
-        with quiet("hraftd.web", "twisted.web"):
+        with quiet("hraftd.node.web", "twisted.web"):
             channel.makeConnection(transport)
             channel.dataReceived(b"HEAD /% HTTP/1.1\r\nHost: a\r\n\r\n")
         head, _, body = transport.value().partition(b"\r\n\r\n")

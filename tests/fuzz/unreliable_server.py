@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from hraftd.interfaces import Applied
-from hraftd.kv.store import KeyValueStore
+from hraftd.node.kv.store import KeyValueStore
 from hraftd.raft.configuration import Configuration
 from hraftd.raft.messages import Snapshot
 from tests.web import ScriptedServer

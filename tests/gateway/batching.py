@@ -7,17 +7,17 @@ from typing import TYPE_CHECKING
 from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
 
-from hraftd.gateway.client_requests import Gateway
-from hraftd.gateway.forwarding import OnFollower
-from hraftd.gateway.writes.outcomes import Written
-from hraftd.kv.commands import Set
-from hraftd.kv.etcd.commands import EtcdCommand
-from hraftd.kv.etcd.requests import Compare, Operation, Put, Range, Txn
+from hraftd.node.gateway.forwarding import OnFollower
+from hraftd.node.gateway.gateway import Gateway
+from hraftd.node.gateway.writes.outcomes import Written
+from hraftd.node.kv.commands import Set
+from hraftd.node.kv.etcd.commands import EtcdCommand
+from hraftd.node.kv.etcd.requests import Compare, Operation, Put, Range, Txn
 from tests.tools.servers import ServerGroup
 from tests.tools.sites import build_gateway
 
 if TYPE_CHECKING:
-    from hraftd.gateway.writes.batches import PendingWrite
+    from hraftd.node.gateway.writes.batches import PendingWrite
 
 
 def put(key: str, value: str = "v", ttl: int | None = None) -> Set:

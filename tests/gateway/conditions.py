@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING, NamedTuple
 from attrs import evolve
 from twisted.python.failure import Failure
 
-from hraftd.etcd_api.grpc import messages
-from hraftd.etcd_api.protocol import METHODS
-from hraftd.gateway.availability import (
+from hraftd.node.etcd_api.grpc import messages
+from hraftd.node.etcd_api.protocol import METHODS
+from hraftd.node.gateway.availability import (
     CUT_OFF_SECONDS,
     FAR_BEHIND_SECONDS,
     LAGGING_SECONDS,

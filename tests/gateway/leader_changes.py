@@ -6,9 +6,9 @@ from typing import TYPE_CHECKING, Any
 
 from twisted.python.failure import Failure
 
-from hraftd.gateway.client_requests import Gateway
-from hraftd.gateway.forwarding import OnFollower
-from hraftd.kv.commands import Set
+from hraftd.node.gateway.forwarding import OnFollower
+from hraftd.node.gateway.gateway import Gateway
+from hraftd.node.kv.commands import Set
 from hraftd.raft.ready import RESPONSE_TICKS, Timing
 from tests.tools.servers import ServerGroup
 from tests.tools.sites import build_gateway

@@ -10,18 +10,18 @@ import json
 import sys
 from typing import Any
 
+from hraftd.common.encoding.entries import CodecError
 from hraftd.common.steps import run_to_completion
 from hraftd.common.tuning import Tuning
-from hraftd.encoding.entries import CodecError
-from hraftd.gateway.limits import Limits
 from hraftd.interfaces import ClientRequest
-from hraftd.kv.codec import (
+from hraftd.node.gateway.limits import Limits
+from hraftd.node.kv.codec import (
     command_version,
     decode_command,
     encode_command,
     encode_in_steps,
 )
-from hraftd.kv.commands import (
+from hraftd.node.kv.commands import (
     NEWEST_VERSION,
     Batch,
     BatchedWrite,
@@ -32,15 +32,15 @@ from hraftd.kv.commands import (
     Timestamped,
     Transaction,
 )
-from hraftd.kv.conditions import IsEmpty
-from hraftd.kv.declarations import needs_time
-from hraftd.kv.etcd.commands import EtcdCommand
-from hraftd.kv.etcd.requests import Ping
-from hraftd.kv.results import result_of
-from hraftd.kv.store import KeyValueStore
-from hraftd.web.openapi.schemas import SCHEMAS
-from hraftd.web.parsing.transactions import format_result, transaction
-from hraftd.web.responses import Refusal
+from hraftd.node.kv.conditions import IsEmpty
+from hraftd.node.kv.declarations import needs_time
+from hraftd.node.kv.etcd.commands import EtcdCommand
+from hraftd.node.kv.etcd.requests import Ping
+from hraftd.node.kv.results import result_of
+from hraftd.node.kv.store import KeyValueStore
+from hraftd.node.web.openapi.schemas import SCHEMAS
+from hraftd.node.web.parsing.transactions import format_result, transaction
+from hraftd.node.web.responses import Refusal
 from tests.gateway.batching import put
 from tests.gateway.versions import GatedCluster
 from tests.kv.stores import restored, stores_nothing

@@ -7,8 +7,8 @@ from functools import cache
 from itertools import count
 from typing import TYPE_CHECKING
 
-from hraftd.kv.accounts import Account, Accounts, RangeGrant
-from hraftd.kv.commands import SetAccounts
+from hraftd.node.kv.accounts import Account, Accounts, RangeGrant
+from hraftd.node.kv.commands import SetAccounts
 from tests.gateway.conditions import GRPC_NAMES, NodeInCondition, Outcome
 from tests.tools.site_cluster import SiteCluster
 

@@ -12,8 +12,8 @@ import re
 import pytest
 from msgspec.structs import replace
 
-from hraftd.kv.accounts import Accounts
-from hraftd.web.access.etcd_users import UserDirectory
+from hraftd.node.kv.accounts import Accounts
+from hraftd.node.web.access.etcd_users import UserDirectory
 from tests.gateway.conditions import NodeInCondition, Outcome
 from tests.gateway.request_table import ACCOUNTS, CONDITIONS, ask, rows, store
 

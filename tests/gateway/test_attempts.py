@@ -16,11 +16,11 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 
 from hraftd.common.tuning import SharedTuning, Tuning
-from hraftd.gateway.forwarding import OnFollower
 from hraftd.interfaces import ClientRequest
-from hraftd.kv.commands import Get, Idempotent, Set, Transaction
-from hraftd.kv.conditions import Absent
-from hraftd.kv.store import KeyValueStore
+from hraftd.node.gateway.forwarding import OnFollower
+from hraftd.node.kv.commands import Get, Idempotent, Set, Transaction
+from hraftd.node.kv.conditions import Absent
+from hraftd.node.kv.store import KeyValueStore
 from hraftd.replicated.remote.callee import MemberCallee
 from hraftd.replicated.remote.queries import RemoteInterface
 from hraftd.server.identity.cluster_ids import ClusterId

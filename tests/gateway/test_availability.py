@@ -14,11 +14,11 @@ from unittest.mock import patch
 import pytest
 
 from hraftd.errors import Stopped
-from hraftd.etcd_api.grpc.shortcuts import Shortcuts
-from hraftd.etcd_api.protocol import HEALTH_CHECK, HEALTH_WATCH
-from hraftd.gateway import availability
+from hraftd.node.etcd_api.grpc.shortcuts import Shortcuts
+from hraftd.node.etcd_api.protocol import HEALTH_CHECK, HEALTH_WATCH
+from hraftd.node.gateway import availability
+from hraftd.node.web.root import _ETCD_PATHS, APIS, Root
 from hraftd.server.requests.refusals import Refusal, refusal_of
-from hraftd.web.root import _ETCD_PATHS, APIS, Root
 from tests.gateway.conditions import GRPC_NAMES, NodeInCondition, Outcome
 from tests.gateway.request_table import CONDITIONS, ask, rows
 

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from hraftd.gateway.backups.backup_file import (
+from hraftd.node.gateway.backups.backup_file import (
     MAX_CHUNK_BYTES,
     BackupDamaged,
     BackupHeader,

@@ -5,10 +5,10 @@ from unittest.mock import Mock
 
 import pytest
 
-from hraftd.gateway.etcd.roster_keeper import RosterKeeper
-from hraftd.kv.accounts import Accounts
-from hraftd.kv.codec.encoder import encode_command
-from hraftd.kv.commands import SetAccounts
+from hraftd.node.gateway.etcd.roster_keeper import RosterKeeper
+from hraftd.node.kv.accounts import Accounts
+from hraftd.node.kv.codec.encoder import encode_command
+from hraftd.node.kv.commands import SetAccounts
 from hraftd.raft.configuration import Configuration, MembershipConflict, Server
 from hraftd.raft.errors import ChangeInProgress
 

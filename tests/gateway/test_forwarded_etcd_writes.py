@@ -7,10 +7,10 @@ from random import Random
 import pytest
 
 from hraftd.common.releases import CURRENT
-from hraftd.gateway.forwarding import OnFollower
-from hraftd.gateway.writes.outcomes import Written
 from hraftd.interfaces import ClientRequest
-from hraftd.kv.etcd.requests import Put
+from hraftd.node.gateway.forwarding import OnFollower
+from hraftd.node.gateway.writes.outcomes import Written
+from hraftd.node.kv.etcd.requests import Put
 from tests.gateway.batching import PUTS, indexes, outcomes, submit
 from tests.gateway.leader_changes import SOON, cluster, freeze, gateway, wake
 from tests.gateway.versions import WithoutSharing

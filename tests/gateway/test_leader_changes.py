@@ -6,9 +6,9 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from hraftd.gateway.reads import STARTUP_SECONDS, Consistency, ReadLevel
-from hraftd.gateway.writes.outcomes import Written
 from hraftd.interfaces import ClientRequest
+from hraftd.node.gateway.reads import STARTUP_SECONDS, Consistency, ReadLevel
+from hraftd.node.gateway.writes.outcomes import Written
 from hraftd.raft.messages import TimeoutNow
 from hraftd.raft.ready import RESPONSE_TICKS
 from hraftd.server.timers import TICK

@@ -19,10 +19,10 @@ from typing import Any
 import pytest
 
 import hraftd
-from hraftd.encoding.entries import CodecError
-from hraftd.kv.codec import command_version, decode_command
-from hraftd.kv.commands import BATCH_VERSION, NEWEST_VERSION
-from hraftd.kv.store import KeyValueStore
+from hraftd.common.encoding.entries import CodecError
+from hraftd.node.kv.codec import command_version, decode_command
+from hraftd.node.kv.commands import BATCH_VERSION, NEWEST_VERSION
+from hraftd.node.kv.store import KeyValueStore
 
 pytestmark = pytest.mark.medium
 
@@ -35,9 +35,9 @@ NEW_WRITES, OLD_WRITES = 6, 3
 INSERTIONS = [
     ("common/releases.py", "\nRELEASES = {", f'{NEXT}: "9.9.9", '),
     # An operation.
-    ("kv/commands.py", "\nOperation = ", "FutureAppend | Count | "),
+    ("node/kv/commands.py", "\nOperation = ", "FutureAppend | Count | "),
     (
-        "kv/commands.py",
+        "node/kv/commands.py",
         "le=MAX_MILLISECONDS)]\n",
         """
 class FutureAppend(msgspec.Struct, frozen=True, array_like=True, tag="z"):
@@ -50,9 +50,13 @@ class Count(msgspec.Struct, frozen=True, array_like=True, tag="y"):
     letter: Annotated[str, msgspec.Meta(max_length=1)]
 """,
     ),
-    ("kv/state.py", "from hraftd.kv.commands import (", "Count, FutureAppend,"),
     (
-        "kv/state.py",
+        "node/kv/state.py",
+        "from hraftd.node.kv.commands import (",
+        "Count, FutureAppend,",
+    ),
+    (
+        "node/kv/state.py",
         "        match operation:\n",
         """
             case FutureAppend(key, value, ttl):
@@ -64,11 +68,11 @@ class Count(msgspec.Struct, frozen=True, array_like=True, tag="y"):
                 results.append(versioned(record).value.count(letter))
 """,
     ),
-    ("kv/results.py", "\nOperationResult = ", "int | "),
+    ("node/kv/results.py", "\nOperationResult = ", "int | "),
     # A condition.
-    ("kv/conditions.py", "\nCondition = ", "IsEmpty | "),
+    ("node/kv/conditions.py", "\nCondition = ", "IsEmpty | "),
     (
-        "kv/conditions.py",
+        "node/kv/conditions.py",
         "import INDEX_BYTES, index_in\n",
         """
 class IsEmpty(msgspec.Struct, frozen=True, array_like=True, tag="e"):
@@ -76,7 +80,7 @@ class IsEmpty(msgspec.Struct, frozen=True, array_like=True, tag="e"):
 """,
     ),
     (
-        "kv/conditions.py",
+        "node/kv/conditions.py",
         "    match condition:\n",
         """
         case IsEmpty():
@@ -84,30 +88,42 @@ class IsEmpty(msgspec.Struct, frozen=True, array_like=True, tag="e"):
 """,
     ),
     # An etcd request.
-    ("kv/etcd/requests.py", "\nWriteRequest = ", "Ping | "),
-    ("kv/etcd/requests.py", "    lease: str\n", "class Ping(Fields): pass\n"),
-    ("kv/etcd/commands.py", "\nfrom hraftd.kv.etcd.requests import (", "Ping,"),
-    ("kv/etcd/commands.py", "Sweep | None = None\n", "    ping: Ping | None = None\n"),
-    ("kv/etcd/commands.py", "\n_FIELDS = {", 'Ping: "ping",'),
-    ("kv/etcd/commands.py", "    match request:\n", "        case Ping(): return {}\n"),
-    # A command.
-    ("kv/commands.py", "\nCommand = (", "Pause |"),
+    ("node/kv/etcd/requests.py", "\nWriteRequest = ", "Ping | "),
+    ("node/kv/etcd/requests.py", "    lease: str\n", "class Ping(Fields): pass\n"),
     (
-        "kv/commands.py",
+        "node/kv/etcd/commands.py",
+        "\nfrom hraftd.node.kv.etcd.requests import (",
+        "Ping,",
+    ),
+    (
+        "node/kv/etcd/commands.py",
+        "Sweep | None = None\n",
+        "    ping: Ping | None = None\n",
+    ),
+    ("node/kv/etcd/commands.py", "\n_FIELDS = {", 'Ping: "ping",'),
+    (
+        "node/kv/etcd/commands.py",
+        "    match request:\n",
+        "        case Ping(): return {}\n",
+    ),
+    # A command.
+    ("node/kv/commands.py", "\nCommand = (", "Pause |"),
+    (
+        "node/kv/commands.py",
         "    payload: bytes\n",
         "class Pause(msgspec.Struct, frozen=True): seconds: int\n",
     ),
-    ("kv/store.py", "\nfrom hraftd.kv.commands import (", "Pause,"),
-    ("kv/store.py", "        match inner:\n", "            case Pause(): pass\n"),
+    ("node/kv/store.py", "\nfrom hraftd.node.kv.commands import (", "Pause,"),
+    ("node/kv/store.py", "        match inner:\n", "            case Pause(): pass\n"),
     # Their declarations.
     (
-        "kv/declarations.py",
+        "node/kv/declarations.py",
         "import EtcdCommand\n",
-        "from hraftd.kv.commands import Count, FutureAppend, Pause\n"
-        "from hraftd.kv.conditions import IsEmpty\n",
+        "from hraftd.node.kv.commands import Count, FutureAppend, Pause\n"
+        "from hraftd.node.kv.conditions import IsEmpty\n",
     ),
     (
-        "kv/declarations.py",
+        "node/kv/declarations.py",
         "_ROWS: tuple[Declaration[Any], ...] = (",
         f"""
     Declaration(FutureAppend, {NEXT}, Clock.WITH_TTL, WhenFull.MEASURE, _changes_key),

@@ -7,11 +7,11 @@ from types import SimpleNamespace
 
 import pytest
 
-from hraftd.gateway.client_requests import Gateway
-from hraftd.gateway.writes.outcomes import Written
-from hraftd.gateway.writes.quota import MARGIN
-from hraftd.kv.codec import encode_command
-from hraftd.kv.commands import (
+from hraftd.node.gateway.gateway import Gateway
+from hraftd.node.gateway.writes.outcomes import Written
+from hraftd.node.gateway.writes.quota import MARGIN
+from hraftd.node.kv.codec import encode_command
+from hraftd.node.kv.commands import (
     BackupChunk,
     Delete,
     Idempotent,
@@ -19,7 +19,7 @@ from hraftd.kv.commands import (
     Set,
     Transaction,
 )
-from hraftd.kv.conditions import Absent, Exists
+from hraftd.node.kv.conditions import Absent, Exists
 from hraftd.server.requests.error_codes import ErrorCode
 from hraftd.server.requests.refusals import refusal_of
 from tests.gateway.batching import BatchingTestCase, put

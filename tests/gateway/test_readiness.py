@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING
 import pytest
 from twisted.trial.unittest import SynchronousTestCase
 
-from hraftd.gateway.readiness import READY_SECONDS, Readiness
 from hraftd.interfaces import ReadIndex, StorageError
+from hraftd.node.gateway.readiness import READY_SECONDS, Readiness
 from hraftd.server import applying
 from hraftd.server.requests.error_codes import ErrorCode
 from hraftd.server.requests.refusals import Refusal

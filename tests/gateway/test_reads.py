@@ -9,8 +9,8 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from hraftd.common.timeouts import TimeoutQueue
 from hraftd.common.tuning import DEFAULT_TUNING
-from hraftd.gateway.reads import Consistency, ReadBatcher, ReadLevel
 from hraftd.interfaces import ReadIndex
+from hraftd.node.gateway.reads import Consistency, ReadBatcher, ReadLevel
 from hraftd.server.requests.error_codes import ErrorCode
 from hraftd.server.requests.refusals import Refusal
 from tests.tools.servers import ServerGroup

@@ -4,8 +4,8 @@ import pytest
 from attrs import evolve
 
 from hraftd.common.releases import CURRENT
-from hraftd.kv.commands import ETCD_BATCH_VERSION
-from hraftd.kv.etcd.requests import DeleteRange, Put
+from hraftd.node.kv.commands import ETCD_BATCH_VERSION
+from hraftd.node.kv.etcd.requests import DeleteRange, Put
 from hraftd.server.requests.error_codes import ErrorCode
 from tests.gateway.batching import PUTS, create_or_read, indexes, outcomes, submit
 from tests.gateway.leader_changes import SET, SOON, cluster, gateway, outcome

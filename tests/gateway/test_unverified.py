@@ -11,12 +11,12 @@ from twisted.internet.defer import succeed
 from twisted.internet.error import ConnectionLost
 from twisted.python.failure import Failure
 
-from hraftd.kv.accounts import Account, Accounts
+from hraftd.node.kv.accounts import Account, Accounts
+from hraftd.node.web.access.hashing_queue import HashingQueue
+from hraftd.node.web.access.login_throttle import FIRST
+from hraftd.node.web.access.password_checks import PasswordChecks
 from hraftd.security.passwords import hash_password
 from hraftd.security.users import basic_authorization
-from hraftd.web.access.hashing_queue import HashingQueue
-from hraftd.web.access.login_throttle import FIRST
-from hraftd.web.access.password_checks import PasswordChecks
 from tests.etcd_api.grpc import framed, message
 from tests.gateway.conditions import NodeInCondition, _GrpcClient
 from tests.gateway.request_table import ACCOUNTS, CONDITIONS, store

@@ -6,20 +6,20 @@ from twisted.internet.defer import Deferred
 
 from hraftd.common.releases import BASELINE_VERSION, CURRENT, RELEASES, UNKNOWN
 from hraftd.errors import Overloaded
-from hraftd.gateway.backups.backup_file import BackupHeader
-from hraftd.gateway.backups.streaming import Backups
-from hraftd.gateway.client_requests import Gateway
-from hraftd.gateway.forwarding import OnFollower
-from hraftd.gateway.writes.version_gate import VersionGate
-from hraftd.kv.commands import (
+from hraftd.node.gateway.backups.backup_file import BackupHeader
+from hraftd.node.gateway.backups.streaming import Backups
+from hraftd.node.gateway.forwarding import OnFollower
+from hraftd.node.gateway.gateway import Gateway
+from hraftd.node.gateway.writes.version_gate import VersionGate
+from hraftd.node.kv.commands import (
     BATCH_VERSION,
     NEWEST_VERSION,
     BackupChunk,
     Delete,
     RequireVersion,
 )
-from hraftd.kv.results import BackupRejected
-from hraftd.kv.store import KeyValueStore
+from hraftd.node.kv.results import BackupRejected
+from hraftd.node.kv.store import KeyValueStore
 from hraftd.peers.hello import WIRE_VERSION
 from hraftd.server.requests.error_codes import ErrorCode
 from hraftd.server.requests.refusals import Refusal

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from hraftd.common.releases import PeerVersion
-from hraftd.gateway.client_requests import Gateway
-from hraftd.gateway.writes import version_gate
-from hraftd.gateway.writes.version_gate import VersionGate
-from hraftd.kv.commands import BATCH_VERSION, ETCD_BATCH_VERSION, FIRST_VERSION
+from hraftd.node.gateway.gateway import Gateway
+from hraftd.node.gateway.writes import version_gate
+from hraftd.node.gateway.writes.version_gate import VersionGate
+from hraftd.node.kv.commands import BATCH_VERSION, ETCD_BATCH_VERSION, FIRST_VERSION
 from tests.gateway.batching import BatchingTestCase
 from tests.tools.sites import build_gateway
 

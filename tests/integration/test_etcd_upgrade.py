@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Self
 
 import pytest
 
-from hraftd.kv.etcd.layout import CREATED, TRACKS_ALL
+from hraftd.node.kv.etcd.layout import CREATED, TRACKS_ALL
 from tests.faults.clients import ONE_ELECTION
 from tests.faults.etcd_clients import record
 from tests.tools.etcd_json import call, prefix

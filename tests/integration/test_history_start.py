@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from hraftd.kv.snapshot_header import BUMP_FORMAT
+from hraftd.node.kv.snapshot_header import BUMP_FORMAT
 from tests.integration.mixed_members import Members
 from tests.tools.disks import reload
 from tests.tools.nodes import until_caught_up

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 from hypothesis import HealthCheck, Phase, given, seed, settings
 
-from hraftd.web.openapi.document import DESCRIPTION
+from hraftd.node.web.openapi.document import DESCRIPTION
 from tests.tools.nodes import ProcessCluster
 from tests.tools.ports import free_port
 from tests.tools.processes import until

@@ -17,7 +17,7 @@ import pytest
 from hraftd.client.blocking import Client
 from hraftd.client.errors import NotAcquired
 from hraftd.client.transactions import Absent, Set
-from hraftd.kv.etcd.layout import PAUSED
+from hraftd.node.kv.etcd.layout import PAUSED
 from hraftd.security.directory import add_certificate
 from tests.integration.etcd_command import EtcdCommandCluster as EtcdCluster
 from tests.integration.etcd_users import Members, log_in, send

@@ -26,9 +26,9 @@ from urllib.request import (
 import pytest
 
 from hraftd.client.blocking import Client
+from hraftd.node.web.access.login_throttle import FIRST
 from hraftd.security.contexts import NODE_NAME, for_clients
 from hraftd.security.directory import add_user, remove_user
-from hraftd.web.access.login_throttle import FIRST
 from tests.cli import real
 from tests.integration.secure import ATTENTIVE, run
 from tests.security.authority import Authority

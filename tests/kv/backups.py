@@ -5,9 +5,9 @@ from __future__ import annotations
 from datetime import UTC, datetime
 
 from hraftd.common.tuning import DEFAULT_TUNING, Tuning
-from hraftd.kv.codec import encode_command
-from hraftd.kv.commands import BackupChunk, Idempotent, Set, Timestamped
-from hraftd.kv.store import KeyValueStore
+from hraftd.node.kv.codec import encode_command
+from hraftd.node.kv.commands import BackupChunk, Idempotent, Set, Timestamped
+from hraftd.node.kv.store import KeyValueStore
 
 HOUR = 3_600_000
 

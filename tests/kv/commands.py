@@ -6,8 +6,8 @@ import struct
 from random import Random
 from typing import TYPE_CHECKING
 
-from hraftd.kv.codec import encode_command
-from hraftd.kv.commands import (
+from hraftd.node.kv.codec import encode_command
+from hraftd.node.kv.commands import (
     BackupChunk,
     Batch,
     BatchedWrite,
@@ -19,10 +19,10 @@ from hraftd.kv.commands import (
     Timestamped,
     Transaction,
 )
-from hraftd.kv.conditions import Absent, ChangedAt, Exists, HasValue, NotChangedAt
-from hraftd.kv.etcd.commands import EtcdCommand
-from hraftd.kv.etcd.layout import KEYS
-from hraftd.kv.etcd.requests import (
+from hraftd.node.kv.conditions import Absent, ChangedAt, Exists, HasValue, NotChangedAt
+from hraftd.node.kv.etcd.commands import EtcdCommand
+from hraftd.node.kv.etcd.layout import KEYS
+from hraftd.node.kv.etcd.requests import (
     Compare,
     DeleteRange,
     Grant,
@@ -32,11 +32,11 @@ from hraftd.kv.etcd.requests import (
     Revoke,
     Txn,
 )
-from hraftd.kv.idempotency import digest_of
-from hraftd.kv.undo import Forgotten
+from hraftd.node.kv.idempotency import digest_of
+from hraftd.node.kv.undo import Forgotten
 
 if TYPE_CHECKING:
-    from hraftd.kv.store import KeyValueStore
+    from hraftd.node.kv.store import KeyValueStore
 
 
 def batch(*writes, result_bytes=1 << 20) -> bytes:

@@ -1,6 +1,6 @@
 """Makes an undo log forget, as it does when it is full."""
 
-from hraftd.kv.store import KeyValueStore
+from hraftd.node.kv.store import KeyValueStore
 
 
 def forget_previous_values(store: KeyValueStore, index: int | None = None) -> None:

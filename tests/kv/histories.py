@@ -18,15 +18,21 @@ from msgspec import NODEFAULT
 from msgspec import inspect as types
 from msgspec.structs import fields
 
-from hraftd.encoding.entries import CodecError
-from hraftd.kv.accounts import Accounts
-from hraftd.kv.codec import command_version, decode_command, encode_command
-from hraftd.kv.commands import NEWEST_VERSION, BackupChunk, Command, Delete, Timestamped
-from hraftd.kv.declarations import DECLARATIONS, needs_time
-from hraftd.kv.etcd.commands import EtcdCommand
-from hraftd.kv.etcd.layout import MINIMUM, MINIMUM_NEEDED
-from hraftd.kv.etcd.requests import Operation
-from hraftd.kv.staged_backup import encode_restore_name
+from hraftd.common.encoding.entries import CodecError
+from hraftd.node.kv.accounts import Accounts
+from hraftd.node.kv.codec import command_version, decode_command, encode_command
+from hraftd.node.kv.commands import (
+    NEWEST_VERSION,
+    BackupChunk,
+    Command,
+    Delete,
+    Timestamped,
+)
+from hraftd.node.kv.declarations import DECLARATIONS, needs_time
+from hraftd.node.kv.etcd.commands import EtcdCommand
+from hraftd.node.kv.etcd.layout import MINIMUM, MINIMUM_NEEDED
+from hraftd.node.kv.etcd.requests import Operation
+from hraftd.node.kv.staged_backup import encode_restore_name
 
 _TEXTS = "a", "ab", "b", "etcd/key/a"
 _LEASES = 1, 2

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from attrs import define, field
 
-from hraftd.kv.codec import encode_command
-from hraftd.kv.commands import RequireVersion, Timestamped
-from hraftd.kv.store import KeyValueStore
+from hraftd.node.kv.codec import encode_command
+from hraftd.node.kv.commands import RequireVersion, Timestamped
+from hraftd.node.kv.store import KeyValueStore
 
 
 class Store(KeyValueStore):

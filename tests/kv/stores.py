@@ -8,7 +8,7 @@ import msgspec
 from hypothesis import strategies as st
 
 from hraftd.common.tuning import DEFAULT_TUNING, Tuning
-from hraftd.kv.commands import (
+from hraftd.node.kv.commands import (
     Delete,
     DeletePrefix,
     Idempotent,
@@ -17,9 +17,9 @@ from hraftd.kv.commands import (
     Timestamped,
     Transaction,
 )
-from hraftd.kv.conditions import Absent, ChangedAt, Exists, HasValue, NotChangedAt
-from hraftd.kv.growth import Forecast, Purpose
-from hraftd.kv.store import KeyValueStore
+from hraftd.node.kv.conditions import Absent, ChangedAt, Exists, HasValue, NotChangedAt
+from hraftd.node.kv.growth import Forecast, Purpose
+from hraftd.node.kv.store import KeyValueStore
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

@@ -2,7 +2,7 @@
 
 import pytest
 
-from hraftd.kv.accounts import MAX_BYTES, MAX_ROLES, MAX_USERS, Account, Accounts
+from hraftd.node.kv.accounts import MAX_BYTES, MAX_ROLES, MAX_USERS, Account, Accounts
 
 
 @pytest.mark.parametrize(

@@ -10,11 +10,11 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from hraftd.common.encoding.entries import CodecError
 from hraftd.common.tuning import SharedTuning, Tuning
-from hraftd.encoding.entries import CodecError
-from hraftd.kv.batches import batched
-from hraftd.kv.codec import command_version, decode_command, encode_command
-from hraftd.kv.commands import (
+from hraftd.node.kv.batches import batched
+from hraftd.node.kv.codec import command_version, decode_command, encode_command
+from hraftd.node.kv.commands import (
     BackupChunk,
     Batch,
     BatchedWrite,
@@ -27,10 +27,10 @@ from hraftd.kv.commands import (
     Timestamped,
     Transaction,
 )
-from hraftd.kv.conditions import Absent, ChangedAt, Exists, HasValue, NotChangedAt
-from hraftd.kv.declarations import keys_of
-from hraftd.kv.results import RecordedResult, Skipped, result_of
-from hraftd.kv.store import KeyValueStore
+from hraftd.node.kv.conditions import Absent, ChangedAt, Exists, HasValue, NotChangedAt
+from hraftd.node.kv.declarations import keys_of
+from hraftd.node.kv.results import RecordedResult, Skipped, result_of
+from hraftd.node.kv.store import KeyValueStore
 from tests.kv.commands import batch
 from tests.kv.stores import COMMANDS, WRITES, restored
 

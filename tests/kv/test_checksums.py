@@ -8,10 +8,10 @@ from zlib import crc32
 import pytest
 
 from hraftd.common.tuning import Tuning
-from hraftd.kv.codec import encode_command
-from hraftd.kv.commands import Set, Timestamped
-from hraftd.kv.records import OrderedRecords
-from hraftd.kv.store import KeyValueStore
+from hraftd.node.kv.codec import encode_command
+from hraftd.node.kv.commands import Set, Timestamped
+from hraftd.node.kv.records import OrderedRecords
+from hraftd.node.kv.store import KeyValueStore
 
 
 def change(records: OrderedRecords, rng: Random, times: int) -> None:

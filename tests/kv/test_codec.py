@@ -8,14 +8,14 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from hraftd.encoding.entries import CodecError
-from hraftd.kv.codec import (
+from hraftd.common.encoding.entries import CodecError
+from hraftd.node.kv.codec import (
     decode_command,
     decode_pairs,
     encode_command,
     stamped,
 )
-from hraftd.kv.commands import (
+from hraftd.node.kv.commands import (
     BackupChunk,
     Command,
     Delete,
@@ -25,8 +25,8 @@ from hraftd.kv.commands import (
     Timestamped,
     Transaction,
 )
-from hraftd.kv.conditions import Absent, ChangedAt, Exists, HasValue, NotChangedAt
-from hraftd.kv.declarations import needs_time
+from hraftd.node.kv.conditions import Absent, ChangedAt, Exists, HasValue, NotChangedAt
+from hraftd.node.kv.declarations import needs_time
 from tests.kv.commands import EXAMPLES, in_lines
 
 TEXT = st.text(st.characters(exclude_categories=["Cs"]), max_size=20)

@@ -7,8 +7,8 @@ from typing import get_args, get_type_hints
 import pytest
 from hypothesis import given, settings
 
-from hraftd.kv.codec import command_version, encode_command, headers
-from hraftd.kv.commands import (
+from hraftd.node.kv.codec import command_version, encode_command, headers
+from hraftd.node.kv.commands import (
     NEWEST_VERSION,
     BackupChunk,
     Batch,
@@ -28,18 +28,18 @@ from hraftd.kv.commands import (
     Transaction,
     Write,
 )
-from hraftd.kv.conditions import Condition, Exists
-from hraftd.kv.declarations import (
+from hraftd.node.kv.conditions import Condition, Exists
+from hraftd.node.kv.declarations import (
     DECLARATIONS,
     Clock,
     keys_of,
     letter_of,
     required_version,
 )
-from hraftd.kv.etcd import requests as etcd
-from hraftd.kv.etcd.commands import EtcdCommand
-from hraftd.kv.records import record_of
-from hraftd.kv.state import run
+from hraftd.node.kv.etcd import requests as etcd
+from hraftd.node.kv.etcd.commands import EtcdCommand
+from hraftd.node.kv.records import record_of
+from hraftd.node.kv.state import run
 from tests.kv.stores import WRITES, stores_nothing
 
 #: The wire version and the fields of each class that a release writes to the log. Add
@@ -110,7 +110,7 @@ def test_released_classes_keep_their_versions_and_fields() -> None:
     """An older node would stop at a new class or field, or silently ignore a field."""
     found = {}
     for kind, declaration in DECLARATIONS.items():
-        name = f"{kind.__module__}.{kind.__name__}".removeprefix("hraftd.")
+        name = f"{kind.__module__}.{kind.__name__}".removeprefix("hraftd.node.")
         # An etcd command gains a field for each new request, which has its own version.
         fields = () if kind is EtcdCommand else kind.__struct_fields__
         found[name] = " ".join([str(declaration.version), *fields])

@@ -5,8 +5,8 @@ from random import Random
 import pytest
 
 from hraftd.common.tuning import Tuning
-from hraftd.kv.etcd.deletions import Deletions
-from hraftd.kv.etcd.layout import name_of, span_of
+from hraftd.node.kv.etcd.deletions import Deletions
+from hraftd.node.kv.etcd.layout import name_of, span_of
 from tests.tools.seeds import SEED
 
 pytestmark = pytest.mark.medium

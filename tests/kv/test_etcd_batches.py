@@ -6,16 +6,21 @@ from itertools import product
 import pytest
 
 from hraftd.common.tuning import Tuning
-from hraftd.kv.codec import encode_command
-from hraftd.kv.commands import (
+from hraftd.node.kv.codec import encode_command
+from hraftd.node.kv.commands import (
     ETCD_BATCH_VERSION,
     RenewLeases,
     RequireVersion,
     Timestamped,
 )
-from hraftd.kv.etcd.batches import MAX_PARTS, EtcdBatch, batched_parts, decode_results
-from hraftd.kv.etcd.commands import EtcdCommand
-from hraftd.kv.etcd.requests import (
+from hraftd.node.kv.etcd.batches import (
+    MAX_PARTS,
+    EtcdBatch,
+    batched_parts,
+    decode_results,
+)
+from hraftd.node.kv.etcd.commands import EtcdCommand
+from hraftd.node.kv.etcd.requests import (
     Compare,
     DeleteRange,
     Grant,
@@ -25,10 +30,10 @@ from hraftd.kv.etcd.requests import (
     Range,
     Txn,
 )
-from hraftd.kv.growth import Forecast
-from hraftd.kv.records import index_in
-from hraftd.kv.results import plain
-from hraftd.kv.store import KeyValueStore
+from hraftd.node.kv.growth import Forecast
+from hraftd.node.kv.records import index_in
+from hraftd.node.kv.results import plain
+from hraftd.node.kv.store import KeyValueStore
 from tests.etcd_api.watches import load
 from tests.kv.commands import Generator, replaced
 from tests.tools.seeds import SEED

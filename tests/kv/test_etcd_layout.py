@@ -5,10 +5,10 @@ from itertools import product
 import pytest
 from msgspec.structs import asdict, replace
 
-from hraftd.etcd_api.grpc.messages import encode_keys
-from hraftd.etcd_api.protobuf import CLASSES
-from hraftd.kv.etcd.layout import KeyValue, name_of, revisions_in, written
-from hraftd.kv.records import record_of
+from hraftd.node.etcd_api.grpc.messages import encode_keys
+from hraftd.node.etcd_api.protobuf import CLASSES
+from hraftd.node.kv.etcd.layout import KeyValue, name_of, revisions_in, written
+from hraftd.node.kv.records import record_of
 
 INDEX = 70_000
 
@@ -61,7 +61,7 @@ def test_revisions_of_records_that_are_all_alike():
 
 
 def test_revisions_of_a_lock_queue_are_not_read_one_by_one(monkeypatch):
-    monkeypatch.delattr("hraftd.kv.etcd.layout.unpack_index")
+    monkeypatch.delattr("hraftd.node.kv.etcd.layout.unpack_index")
     indexes = [5, 6, 7]
     records = [record_of(index, written(b"", 0, 1, 2**60)) for index in indexes]
     assert revisions_in(records, signed=True) == (indexes, indexes)

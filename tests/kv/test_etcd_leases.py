@@ -2,17 +2,17 @@
 
 import pytest
 
-from hraftd.kv.commands import Set
-from hraftd.kv.etcd.commands import EtcdCommand
-from hraftd.kv.etcd.layout import LEASES, attachment_of, name_of
-from hraftd.kv.etcd.leases import (
+from hraftd.node.kv.commands import Set
+from hraftd.node.kv.etcd.commands import EtcdCommand
+from hraftd.node.kv.etcd.layout import LEASES, attachment_of, name_of
+from hraftd.node.kv.etcd.leases import (
     MAX_STEP,
     events_exceed,
     expired_ids,
     first_leases,
     lease_value,
 )
-from hraftd.kv.etcd.requests import Grant, Put
+from hraftd.node.kv.etcd.requests import Grant, Put
 from tests.kv.observers import Store
 
 NAME = f"{LEASES}7"

@@ -5,12 +5,12 @@ from math import inf
 import pytest
 
 from hraftd.common.steps import run_to_completion
-from hraftd.kv.codec import encode_command
-from hraftd.kv.commands import Set, Timestamped
-from hraftd.kv.etcd.commands import EtcdCommand, evaluate
-from hraftd.kv.etcd.layout import LEASES, name_of, written
-from hraftd.kv.etcd.leases import expire
-from hraftd.kv.etcd.requests import (
+from hraftd.node.kv.codec import encode_command
+from hraftd.node.kv.commands import Set, Timestamped
+from hraftd.node.kv.etcd.commands import EtcdCommand, evaluate
+from hraftd.node.kv.etcd.layout import LEASES, name_of, written
+from hraftd.node.kv.etcd.leases import expire
+from hraftd.node.kv.etcd.requests import (
     Compare,
     DeleteRange,
     Grant,
@@ -20,8 +20,8 @@ from hraftd.kv.etcd.requests import (
     Revoke,
     Txn,
 )
-from hraftd.kv.etcd.view import View
-from hraftd.kv.store import KeyValueStore
+from hraftd.node.kv.etcd.view import View
+from hraftd.node.kv.store import KeyValueStore
 
 KEYS = [b"k%02d" % number for number in range(60)]
 ALL = b"k", b"l"

@@ -10,8 +10,8 @@ import pytest
 
 from hraftd.common.steps import run_to_completion
 from hraftd.common.tuning import Tuning
-from hraftd.kv.codec import encode_command
-from hraftd.kv.commands import (
+from hraftd.node.kv.codec import encode_command
+from hraftd.node.kv.commands import (
     Delete,
     DeletePrefix,
     Expire,
@@ -21,20 +21,20 @@ from hraftd.kv.commands import (
     Timestamped,
     Transaction,
 )
-from hraftd.kv.conditions import Absent, Exists
-from hraftd.kv.declarations import needs_time
-from hraftd.kv.etcd import requests as etcd
-from hraftd.kv.etcd.checks import check_no_duplicates
-from hraftd.kv.etcd.commands import EtcdCommand
-from hraftd.kv.etcd.errors import EtcdError
-from hraftd.kv.growth import (
+from hraftd.node.kv.conditions import Absent, Exists
+from hraftd.node.kv.declarations import needs_time
+from hraftd.node.kv.etcd import requests as etcd
+from hraftd.node.kv.etcd.checks import check_no_duplicates
+from hraftd.node.kv.etcd.commands import EtcdCommand
+from hraftd.node.kv.etcd.errors import EtcdError
+from hraftd.node.kv.growth import (
     MAX_EXPANSION,
     MAX_LOCK_ITEM_BYTES,
     Forecast,
     Growth,
     Purpose,
 )
-from hraftd.kv.store import KeyValueStore
+from hraftd.node.kv.store import KeyValueStore
 from tests.tools.seeds import SEED
 
 MINUTE, HOUR = 60_000, 3_600_000

@@ -9,13 +9,13 @@ from unittest.mock import Mock
 import pytest
 
 from hraftd.common.tuning import Tuning
-from hraftd.kv.codec import decode_pairs, encode_command
-from hraftd.kv.commands import Delete, Idempotent, Set, Transaction
-from hraftd.kv.etcd.layout import CREATED, KEYS
-from hraftd.kv.history import _OVERHEAD, Change, History
-from hraftd.kv.history_index import HistoryIndex
-from hraftd.kv.records import encode_index, record_of
-from hraftd.kv.store import KeyValueStore
+from hraftd.node.kv.codec import decode_pairs, encode_command
+from hraftd.node.kv.commands import Delete, Idempotent, Set, Transaction
+from hraftd.node.kv.etcd.layout import CREATED, KEYS
+from hraftd.node.kv.history import _OVERHEAD, Change, History
+from hraftd.node.kv.history_index import HistoryIndex
+from hraftd.node.kv.records import encode_index, record_of
+from hraftd.node.kv.store import KeyValueStore
 from tests.kv.observers import Watcher
 
 #: Limits that are large enough to read everything at once.

@@ -6,14 +6,14 @@ import gc
 
 import pytest
 
+from hraftd.common.encoding.values import encode_value
 from hraftd.common.tuning import DEFAULT_TUNING, SharedTuning, Tuning
-from hraftd.encoding.values import encode_value
-from hraftd.kv.codec import encode_command
-from hraftd.kv.commands import Get, Idempotent, Set, Transaction, Write
-from hraftd.kv.idempotency import IdempotencyTable
-from hraftd.kv.records import Versioned
-from hraftd.kv.results import RecordedResult, Result, result_of
-from hraftd.kv.store import KeyValueStore
+from hraftd.node.kv.codec import encode_command
+from hraftd.node.kv.commands import Get, Idempotent, Set, Transaction, Write
+from hraftd.node.kv.idempotency import IdempotencyTable
+from hraftd.node.kv.records import Versioned
+from hraftd.node.kv.results import RecordedResult, Result, result_of
+from hraftd.node.kv.store import KeyValueStore
 from tests.kv.stores import restored
 
 LIMITS = DEFAULT_TUNING.shared

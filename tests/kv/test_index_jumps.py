@@ -2,12 +2,12 @@
 
 import pytest
 
-from hraftd.kv.codec import encode_command
-from hraftd.kv.commands import ETCD_VERSION, RequireVersion, Set
-from hraftd.kv.etcd.layout import COMPACTED, compacted_revision
-from hraftd.kv.snapshot import encode_chunks
-from hraftd.kv.snapshot_header import Header
-from hraftd.kv.store import KeyValueStore
+from hraftd.node.kv.codec import encode_command
+from hraftd.node.kv.commands import ETCD_VERSION, RequireVersion, Set
+from hraftd.node.kv.etcd.layout import COMPACTED, compacted_revision
+from hraftd.node.kv.snapshot import encode_chunks
+from hraftd.node.kv.snapshot_header import Header
+from hraftd.node.kv.store import KeyValueStore
 from tests.kv.backups import NOW, Restored, backup
 from tests.kv.stores import restored
 

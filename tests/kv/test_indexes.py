@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from hraftd.kv.indexes import (
+from hraftd.node.kv.indexes import (
     MAY_BE_LOST,
     BumpTooLarge,
     continue_index,

@@ -2,11 +2,11 @@
 
 import pytest
 
+from hraftd.common.encoding.entries import CodecError
 from hraftd.common.tuning import Tuning
-from hraftd.encoding.entries import CodecError
-from hraftd.kv.codec import encode_command
-from hraftd.kv.commands import BackupChunk, JournalEntry, RequireVersion
-from hraftd.kv.store import KeyValueStore
+from hraftd.node.kv.codec import encode_command
+from hraftd.node.kv.commands import BackupChunk, JournalEntry, RequireVersion
+from hraftd.node.kv.store import KeyValueStore
 
 
 def store_with(*payloads, application="App"):

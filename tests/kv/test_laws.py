@@ -7,8 +7,8 @@ from attrs import evolve
 
 from hraftd.common.steps import run_to_completion
 from hraftd.common.tuning import DEFAULT_TUNING, SharedTuning, Tuning
-from hraftd.kv.declarations import DECLARATIONS
-from hraftd.kv.store import KeyValueStore
+from hraftd.node.kv.declarations import DECLARATIONS
+from hraftd.node.kv.store import KeyValueStore
 from hraftd.simulator.whole.checks.states import State
 from tests.etcd_api.watches import load
 from tests.kv.histories import History

@@ -7,14 +7,14 @@ import pytest
 
 from hraftd.common.steps import run_to_completion
 from hraftd.common.tuning import Tuning
-from hraftd.kv import listings
-from hraftd.kv.codec import encode_command
-from hraftd.kv.commands import Delete, DeletePrefix, Set, Timestamped, Transaction
-from hraftd.kv.etcd.commands import EtcdCommand
-from hraftd.kv.etcd.requests import DeleteRange, Grant, Put, Revoke
-from hraftd.kv.listings import Listings
-from hraftd.kv.store import KeyValueStore
-from hraftd.kv.undo import Forgotten
+from hraftd.node.kv import listings
+from hraftd.node.kv.codec import encode_command
+from hraftd.node.kv.commands import Delete, DeletePrefix, Set, Timestamped, Transaction
+from hraftd.node.kv.etcd.commands import EtcdCommand
+from hraftd.node.kv.etcd.requests import DeleteRange, Grant, Put, Revoke
+from hraftd.node.kv.listings import Listings
+from hraftd.node.kv.store import KeyValueStore
+from hraftd.node.kv.undo import Forgotten
 
 NAMES = [f"{folder}/{number:02}" for folder in "abc" for number in range(12)]
 

@@ -8,16 +8,16 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from hraftd.common.encoding.entries import CodecError
 from hraftd.common.tuning import Tuning
-from hraftd.encoding.entries import CodecError
-from hraftd.kv.codec import (
+from hraftd.node.kv.codec import (
     decode_command,
     encode_command,
     encode_in_steps,
     may_have_parts,
     sets,
 )
-from hraftd.kv.commands import (
+from hraftd.node.kv.commands import (
     BackupChunk,
     Delete,
     Get,
@@ -26,16 +26,16 @@ from hraftd.kv.commands import (
     Timestamped,
     Transaction,
 )
-from hraftd.kv.conditions import Exists
-from hraftd.kv.store import KeyValueStore
+from hraftd.node.kv.conditions import Exists
+from hraftd.node.kv.store import KeyValueStore
 from tests.kv.observers import Watcher
 from tests.kv.stores import COMMANDS, ONCE, SETS, WRITES
 
 if TYPE_CHECKING:
     from collections.abc import Generator
 
-    from hraftd.kv.commands import Command
-    from hraftd.kv.history import Change
+    from hraftd.node.kv.commands import Command
+    from hraftd.node.kv.history import Change
 
 #: A few keys fill a leaf and a step.
 AT_ONCE = Tuning(leaf_keys=3)

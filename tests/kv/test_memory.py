@@ -10,8 +10,8 @@ import msgspec
 import pytest
 
 from hraftd.common.tuning import DEFAULT_TUNING, Tuning
-from hraftd.kv.records import OrderedRecords, extra_bytes_of
-from hraftd.kv.state import ITEM_BYTES
+from hraftd.node.kv.records import OrderedRecords, extra_bytes_of
+from hraftd.node.kv.state import ITEM_BYTES
 from tests.tools.memory import reachable_bytes
 
 if TYPE_CHECKING:

@@ -8,14 +8,14 @@ from __future__ import annotations
 
 import pytest
 
+from hraftd.common.encoding.entries import CodecError
 from hraftd.common.steps import run_to_completion
-from hraftd.encoding.entries import CodecError
-from hraftd.kv.codec import (
+from hraftd.node.kv.codec import (
     command_version,
     decode_command,
     encode_command,
 )
-from hraftd.kv.commands import (
+from hraftd.node.kv.commands import (
     Command,
     DeletePrefix,
     Expire,
@@ -25,7 +25,7 @@ from hraftd.kv.commands import (
     Timestamped,
     Transaction,
 )
-from hraftd.kv.store import KeyValueStore
+from hraftd.node.kv.store import KeyValueStore
 from tests.kv.stores import restored, stores_nothing
 
 NONE, ONE = b"\0\0\0\0", b"\0\0\0\1"

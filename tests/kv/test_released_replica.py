@@ -7,11 +7,11 @@ import sys
 
 import pytest
 
-from hraftd.kv.codec import encode_command
-from hraftd.kv.commands import RequireVersion, Timestamped
-from hraftd.kv.etcd.batches import EtcdBatch
-from hraftd.kv.etcd.commands import EtcdCommand
-from hraftd.kv.etcd.requests import FULL_ETCD_VERSION, Operation, Put, Range, Txn
+from hraftd.node.kv.codec import encode_command
+from hraftd.node.kv.commands import RequireVersion, Timestamped
+from hraftd.node.kv.etcd.batches import EtcdBatch
+from hraftd.node.kv.etcd.commands import EtcdCommand
+from hraftd.node.kv.etcd.requests import FULL_ETCD_VERSION, Operation, Put, Range, Txn
 from tests.integration.releases import PREVIOUS, RELEASED, extract
 from tests.kv.commands import Generator
 from tests.tools.processes import ROOT
@@ -21,7 +21,7 @@ COMMANDS = 3000
 #: Prints what replicas must agree on after each command, with the code in its folder.
 REPLICA = """
 import sys
-from hraftd.kv.store import KeyValueStore
+from hraftd.node.kv.store import KeyValueStore
 assert sys.modules["hraftd"].__file__.startswith(sys.argv[1])
 store = KeyValueStore()
 for index, line in enumerate(sys.stdin, 1):

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from hraftd.common.tuning import SharedTuning, Tuning
-from hraftd.kv.codec import encode_command
-from hraftd.kv.commands import (
+from hraftd.node.kv.codec import encode_command
+from hraftd.node.kv.commands import (
     BackupChunk,
     Delete,
     Get,
@@ -15,7 +15,7 @@ from hraftd.kv.commands import (
     Timestamped,
     Transaction,
 )
-from hraftd.kv.store import KeyValueStore
+from hraftd.node.kv.store import KeyValueStore
 from tests.kv.backups import Restored, backup
 from tests.kv.stores import restored
 from tests.tools.memory import reachable_bytes

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from hraftd.encoding.entries import CodecError
-from hraftd.encoding.values import decode_value, encode_value
-from hraftd.kv import state as contents
-from hraftd.kv.codec import encode_command
-from hraftd.kv.commands import Delete, Get, Operation, Set, Transaction
-from hraftd.kv.conditions import (
+from hraftd.common.encoding.entries import CodecError
+from hraftd.common.encoding.values import decode_value, encode_value
+from hraftd.node.kv import state as contents
+from hraftd.node.kv.codec import encode_command
+from hraftd.node.kv.commands import Delete, Get, Operation, Set, Transaction
+from hraftd.node.kv.conditions import (
     Absent,
     ChangedAt,
     Condition,
@@ -18,8 +18,8 @@ from hraftd.kv.conditions import (
     NotChangedAt,
     holds,
 )
-from hraftd.kv.records import Versioned, record_of
-from hraftd.kv.results import (
+from hraftd.node.kv.records import Versioned, record_of
+from hraftd.node.kv.results import (
     MAX_RESULT_BYTES,
     IdempotencyKeyReused,
     RecordedResult,
@@ -29,7 +29,7 @@ from hraftd.kv.results import (
     plain,
     result_of,
 )
-from hraftd.kv.store import KeyValueStore
+from hraftd.node.kv.store import KeyValueStore
 
 
 def filled(**values: str) -> KeyValueStore:

@@ -21,8 +21,8 @@ from zope.interface.verify import verifyObject
 
 from hraftd.common.tuning import DEFAULT_TUNING, SharedTuning, Tuning
 from hraftd.interfaces import IStateMachine
-from hraftd.kv.codec import encode_command
-from hraftd.kv.commands import (
+from hraftd.node.kv.codec import encode_command
+from hraftd.node.kv.commands import (
     Delete,
     DeletePrefix,
     Get,
@@ -31,26 +31,26 @@ from hraftd.kv.commands import (
     Timestamped,
     Transaction,
 )
-from hraftd.kv.conditions import (
+from hraftd.node.kv.conditions import (
     ChangedAt,
     HasValue,
     NotChangedAt,
 )
-from hraftd.kv.results import (
+from hraftd.node.kv.results import (
     IdempotencyKeyReused,
     RecordedResult,
     Removed,
     result_of,
 )
-from hraftd.kv.store import KeyValueStore
-from hraftd.testbed.checks.model import Model
+from hraftd.node.kv.store import KeyValueStore
+from hraftd.testing.testbed.checks.model import Model
 from tests.kv.commands import in_lines
 from tests.kv.stores import COMMANDS, PAIRS, restore, restored
 
 if TYPE_CHECKING:
     from collections.abc import Generator, Iterator
 
-    from hraftd.kv.commands import Command
+    from hraftd.node.kv.commands import Command
 
 
 def put(store: KeyValueStore, index: int, **values: str) -> None:
@@ -96,9 +96,9 @@ def test_only_one_snapshot_can_be_open_at_a_time() -> None:
 @pytest.mark.medium
 def test_snapshot_does_not_depend_on_the_hash_seed() -> None:
     script = (
-        "from hraftd.kv.codec import encode_command\n"
-        "from hraftd.kv.commands import Set\n"
-        "from hraftd.kv.store import KeyValueStore\n"
+        "from hraftd.node.kv.codec import encode_command\n"
+        "from hraftd.node.kv.commands import Set\n"
+        "from hraftd.node.kv.store import KeyValueStore\n"
         "store = KeyValueStore()\n"
         "pairs = tuple((str(number), 'v') for number in range(100))\n"
         "store.apply(1, encode_command(Set(pairs)))\n"

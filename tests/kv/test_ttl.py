@@ -10,12 +10,12 @@ import pytest
 from attrs import define, field
 
 from hraftd.common.tuning import DEFAULT_TUNING
-from hraftd.kv.codec import encode_command
-from hraftd.kv.commands import Get, Set, Timestamped, Transaction
-from hraftd.kv.store import KeyValueStore
+from hraftd.node.kv.codec import encode_command
+from hraftd.node.kv.commands import Get, Set, Timestamped, Transaction
+from hraftd.node.kv.store import KeyValueStore
 
 if TYPE_CHECKING:
-    from hraftd.kv.commands import Command
+    from hraftd.node.kv.commands import Command
 
 
 @define

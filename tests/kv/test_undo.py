@@ -6,10 +6,10 @@ from math import inf
 import pytest
 
 from hraftd.common.tuning import DEFAULT_TUNING, Tuning
-from hraftd.kv import undo
-from hraftd.kv.etcd.layout import KEYS
-from hraftd.kv.history import History
-from hraftd.kv.undo import Forgotten, UndoLog
+from hraftd.node.kv import undo
+from hraftd.node.kv.etcd.layout import KEYS
+from hraftd.node.kv.history import History
+from hraftd.node.kv.undo import Forgotten, UndoLog
 
 NAME, RECORD = KEYS + "a", bytes(1000)
 SIZE = undo._ENTRY_OVERHEAD + undo._KEY_OVERHEAD + len(NAME) + len(RECORD)

@@ -7,9 +7,9 @@ from random import Random
 import pytest
 from msgspec import msgpack
 
-from hraftd.kv.codec import encode_command, weight_of
-from hraftd.kv.codec.weights import share_of_batch
-from hraftd.kv.commands import (
+from hraftd.node.kv.codec import encode_command, weight_of
+from hraftd.node.kv.codec.weights import share_of_batch
+from hraftd.node.kv.commands import (
     Batch,
     BatchedWrite,
     Delete,
@@ -19,10 +19,10 @@ from hraftd.kv.commands import (
     Timestamped,
     Transaction,
 )
-from hraftd.kv.conditions import Exists
-from hraftd.kv.etcd.batches import EtcdBatch
-from hraftd.kv.etcd.commands import EtcdCommand
-from hraftd.kv.etcd.requests import Operation, Put, Txn
+from hraftd.node.kv.conditions import Exists
+from hraftd.node.kv.etcd.batches import EtcdBatch
+from hraftd.node.kv.etcd.commands import EtcdCommand
+from hraftd.node.kv.etcd.requests import Operation, Put, Txn
 
 
 def pairs(count, value):

@@ -8,8 +8,8 @@ import pytest
 
 from hraftd.common.steps import run_to_completion
 from hraftd.common.tuning import Tuning
-from hraftd.kv.codec import encode_command
-from hraftd.kv.commands import (
+from hraftd.node.kv.codec import encode_command
+from hraftd.node.kv.commands import (
     Delete,
     DeletePrefix,
     Expire,
@@ -17,15 +17,15 @@ from hraftd.kv.commands import (
     Timestamped,
     Transaction,
 )
-from hraftd.kv.etcd.commands import EtcdCommand
-from hraftd.kv.etcd.requests import Operation, Put, Txn
-from hraftd.kv.store import KeyValueStore
+from hraftd.node.kv.etcd.commands import EtcdCommand
+from hraftd.node.kv.etcd.requests import Operation, Put, Txn
+from hraftd.node.kv.store import KeyValueStore
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
-    from hraftd.kv.commands import Command
-    from hraftd.kv.records import Leaf
+    from hraftd.node.kv.commands import Command
+    from hraftd.node.kv.records import Leaf
 
 STORED = [f"{number:04}" for number in range(2000)]
 

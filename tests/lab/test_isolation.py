@@ -8,7 +8,7 @@ import sys
 import pytest
 
 from hraftd.lab.stage_files import FILES
-from hraftd.web.page_files import DIRECTORY
+from hraftd.node.web.page_files import DIRECTORY
 from tests.project.imports import code_modules, modules
 
 _LABORATORY = "hraftd.lab"
@@ -19,7 +19,7 @@ def test_ordinary_node_does_not_import_the_dev_cluster_package() -> None:
     """Neither the node's components nor its command line import it."""
     program = (
         "import sys, hraftd.__main__, hraftd.cli.tap, hraftd.cli.node.foreground\n"
-        "import hraftd.web.site\n"
+        "import hraftd.node.web.site\n"
         "print(*sorted(sys.modules))"
     )
     done = subprocess.run(

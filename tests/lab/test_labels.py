@@ -2,9 +2,9 @@
 
 import pytest
 
-from hraftd.kv.codec import encode_command
-from hraftd.kv.commands import Delete, Set, Timestamped
 from hraftd.lab.node.labels import entry_label
+from hraftd.node.kv.codec import encode_command
+from hraftd.node.kv.commands import Delete, Set, Timestamped
 from hraftd.raft.messages import Entry
 
 

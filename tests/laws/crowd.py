@@ -10,11 +10,11 @@ from attrs import define
 from hpack import Decoder
 from twisted.internet.protocol import ClientFactory, Protocol
 
-from hraftd.kv.store import KeyValueStore
+from hraftd.node.kv.store import KeyValueStore
+from hraftd.node.web.watching.watcher import Watcher
 from hraftd.replicated.journal.replica import Replica
 from hraftd.security.tls import TlsLayer
 from hraftd.server.requests.proposals import Proposals
-from hraftd.web.watching.watcher import Watcher
 from tests.etcd_api.grpc import frames
 from tests.laws.streams import header_block
 from tests.tools.virtual_cluster import host_of

@@ -23,8 +23,8 @@ from twisted.internet.task import deferLater
 from twisted.logger import capturedLogs, formatEvent
 
 from hraftd.common.tuning import Tuning
+from hraftd.node.web.watching.watcher import Watcher
 from hraftd.server.snapshots.lifecycle import SnapshotPolicy
-from hraftd.web.watching.watcher import Watcher
 from tests.etcd_api.grpc import framed, message, parse
 from tests.laws.nodes import etcd, running
 from tests.laws.probes import Probes

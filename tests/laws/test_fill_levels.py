@@ -18,8 +18,8 @@ import pytest
 from attrs import evolve
 
 from hraftd.common.tuning import SharedTuning, Tuning
-from hraftd.gateway.writes.attempts import Attempts
-from hraftd.web.fast_path.dispatch import FastPath
+from hraftd.node.gateway.writes.attempts import Attempts
+from hraftd.node.web.fast_path.dispatch import FastPath
 from tests.laws import elections
 from tests.laws.nodes import enable_authentication, etcd, log_in, running
 from tests.laws.probes import probing

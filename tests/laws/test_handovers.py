@@ -4,7 +4,7 @@ import pytest
 from attrs import evolve
 
 from hraftd.common.tuning import DEFAULT_TUNING
-from hraftd.kv.store import KeyValueStore
+from hraftd.node.kv.store import KeyValueStore
 from tests.laws.crowd import HttpCallers
 from tests.laws.nodes import running
 from tests.laws.probes import probing

@@ -15,7 +15,7 @@ from random import Random
 import pytest
 
 from hraftd.common.tuning import DEFAULT_TUNING, SharedTuning, Tuning
-from hraftd.gateway.writes.attempts import Attempts
+from hraftd.node.gateway.writes.attempts import Attempts
 from tests.laws.nodes import etcd, running
 from tests.laws.probes import probing
 from tests.tools.seeds import SEED

@@ -16,8 +16,8 @@ from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from hraftd.client import Get, Refused
-from hraftd.etcd_api.protocol import BY_PATH
-from hraftd.web.fast_path.dispatch import FastPath
+from hraftd.node.etcd_api.protocol import BY_PATH
+from hraftd.node.web.fast_path.dispatch import FastPath
 from tests.etcd_api.grpc import message
 from tests.laws.nodes import etcd, running
 from tests.laws.probes import probing

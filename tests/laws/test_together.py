@@ -17,9 +17,9 @@ from random import Random
 import pytest
 
 from hraftd.common.tuning import DEFAULT_TUNING, Tuning
-from hraftd.etcd_api.renewals import Renewals
-from hraftd.gateway.forwarding import Forwarding
 from hraftd.interfaces import ClientRequest
+from hraftd.node.etcd_api.renewals import Renewals
+from hraftd.node.gateway.forwarding import Forwarding
 from hraftd.server.requests.proposals import Proposals
 from tests.etcd_api.grpc import framed, message
 from tests.laws.nodes import etcd, running

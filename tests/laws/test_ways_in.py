@@ -19,9 +19,9 @@ from twisted.internet.task import deferLater
 from hraftd.client import HraftdError
 from hraftd.client.locking.acquisition import Acquisition, Finding, State
 from hraftd.common.tuning import Tuning
-from hraftd.gateway.etcd.roster import numeric_id
-from hraftd.gateway.etcd.roster_keeper import RosterKeeper
 from hraftd.interfaces import Applicant
+from hraftd.node.gateway.etcd.roster import numeric_id
+from hraftd.node.gateway.etcd.roster_keeper import RosterKeeper
 from hraftd.node.joining.attempts import JoinAttempts
 from hraftd.node.joining.joiner import LEADER_TIMEOUT
 from tests.laws.nodes import enable_authentication, etcd, running

@@ -13,8 +13,8 @@ from tests.mutants.mutant import Mutant
 from tests.mutants.races import RACE_MUTANTS
 from tests.mutants.whole import WHOLE_MUTANTS
 
-_BATCHES = "hraftd.gateway.writes.batches"
-_BATCHING = "hraftd.gateway.writes.batching"
+_BATCHES = "hraftd.node.gateway.writes.batches"
+_BATCHING = "hraftd.node.gateway.writes.batching"
 _CONSENSUS = "hraftd.raft.consensus"
 _LEADER = "hraftd.raft.leader"
 _LEASES = "hraftd.server.leadership.leases"
@@ -282,7 +282,7 @@ MUTANTS = (
     ),
     Mutant(
         "a snapshot in progress includes later writes",
-        "hraftd.kv.records",
+        "hraftd.node.kv.records",
         "    for log in logs:\n",
         "    for log in ():\n",
         "Raft 7, copy on write",
@@ -290,7 +290,7 @@ MUTANTS = (
     ),
     Mutant(
         "snapshots omit idempotency keys",
-        "hraftd.kv.store",
+        "hraftd.node.kv.store",
         "        idempotency_keys = contents.idempotency_keys.view()\n",
         "        idempotency_keys = []\n",
         "openraft 2096",
@@ -298,14 +298,14 @@ MUTANTS = (
     # Keys that expire.
     Mutant(
         "snapshots omit the expiry times of keys",
-        "hraftd.kv.store",
+        "hraftd.node.kv.store",
         "        deadlines = contents.ttl_table.deadlines.freeze()\n",
         "        deadlines = type(records)().freeze()\n",
         "openraft 2096, where it was idempotency keys",
     ),
     Mutant(
         "a new leader expires keys by its own clock, not the cluster's",
-        "hraftd.gateway.expiry",
+        "hraftd.node.gateway.expiry",
         "        if not self._server.is_established_leader:\n",
         "        if False:\n",
         "dissertation 6.4.1: clocks differ",
@@ -313,7 +313,7 @@ MUTANTS = (
     ),
     Mutant(
         "a new leader ignores its predecessor's last timestamp",
-        "hraftd.gateway.expiry",
+        "hraftd.node.gateway.expiry",
         "        if not self._server.is_established_leader:\n",
         "        if not self._server.leads:\n",
         "hraftd",
@@ -321,7 +321,7 @@ MUTANTS = (
     ),
     Mutant(
         "a leader writes a timestamp before applying its predecessor's",
-        "hraftd.gateway.expiry",
+        "hraftd.node.gateway.expiry",
         "        if self._server.leads and not self._server.is_established_leader:\n",
         "        if False:\n",
         "hraftd",
@@ -329,7 +329,7 @@ MUTANTS = (
     ),
     Mutant(
         "a leader's clock is set back by its own timestamps",
-        "hraftd.gateway.expiry",
+        "hraftd.node.gateway.expiry",
         "        if not self._server.is_established_leader:\n",
         "        if True:\n",
         "hraftd",
@@ -337,7 +337,7 @@ MUTANTS = (
     ),
     Mutant(
         "an expiry command held during a leadership transfer keeps its old timestamp",
-        "hraftd.kv.codec.headers",
+        "hraftd.node.kv.codec.headers",
         "    if not needs_stamp(command):\n",
         "    if command[:1] == EXPIRE or not needs_stamp(command):\n",
         "hraftd",
@@ -450,14 +450,14 @@ MUTANTS = (
     # Clients.
     Mutant(
         "a retry is applied again despite its idempotency key",
-        "hraftd.kv.idempotency",
+        "hraftd.node.kv.idempotency",
         "        known = self.find(idempotency_key)\n        if known is None:\n",
         "        known = None\n        if known is None:\n",
         "jetcd 0.8.2",
     ),
     Mutant(
         "a forwarded write is resent after its response was lost",
-        "hraftd.gateway.forwarding",
+        "hraftd.node.gateway.forwarding",
         "            lambda: here().addErrback(forward),\n",
         "            lambda: here().addErrback(forward),\n            NoResponse,\n",
         "fluree 1839",
@@ -471,7 +471,7 @@ MUTANTS = (
     ),
     Mutant(
         "a stopping node reports a committed write as failed",
-        "hraftd.gateway.forwarding",
+        "hraftd.node.gateway.forwarding",
         "seen.addBoth(lambda _: outcome)",
         "seen.addCallback(lambda _: outcome)",
         "hraftd",
@@ -501,7 +501,7 @@ MUTANTS = (
     ),
     Mutant(
         "a batch that sets a TTL has no timestamp",
-        "hraftd.kv.declarations",
+        "hraftd.node.kv.declarations",
         "        for part in declaration.parts(command):\n            kind",
         "        for part in () if type(command) is Batch else "
         "declaration.parts(command):\n            kind",
@@ -524,7 +524,7 @@ MUTANTS = (
     ),
     Mutant(
         "a retry in a batch is applied again",
-        "hraftd.kv.batches",
+        "hraftd.node.kv.batches",
         "        if replayed is not None:\n",
         "        if False:\n",
         "hraftd",
@@ -532,7 +532,7 @@ MUTANTS = (
     ),
     Mutant(
         "a batched write and its retry have different digests",
-        "hraftd.kv.batches",
+        "hraftd.node.kv.batches",
         "digest_of(encode_command(Idempotent(idempotency_key, write)))",
         "digest_of(encode_command(write))",
         "hraftd",
@@ -540,7 +540,7 @@ MUTANTS = (
     ),
     Mutant(
         "a snapshot after a batch has the old format",
-        "hraftd.kv.store",
+        "hraftd.node.kv.store",
         "        self._require(command_version(encoded))\n        result: Result",
         "        result: Result",
         "hraftd",

@@ -7,7 +7,7 @@ from tests.mutants.mutant import Mutant
 LAW_MUTANTS = (
     Mutant(
         "a shared renewal sorts its leases, but not their TTLs",
-        "hraftd.etcd_api.renewals",
+        "hraftd.node.etcd_api.renewals",
         "RenewLeases(tuple(distinct))",
         "RenewLeases(tuple(sorted(distinct)))",
         "hraftd",
@@ -15,7 +15,7 @@ LAW_MUTANTS = (
     ),
     Mutant(
         "a stopping node cancels a slow gRPC call like a stream",
-        "hraftd.etcd_api.grpc.connection",
+        "hraftd.node.etcd_api.grpc.connection",
         "if stream.is_endless and (is_overdue or stream.is_answered):",
         "if is_overdue or (stream.is_endless and stream.is_answered):",
         "hraftd",
@@ -23,7 +23,7 @@ LAW_MUTANTS = (
     ),
     Mutant(
         "a former member joins without the consent of root",
-        "hraftd.gateway.etcd.roster_keeper",
+        "hraftd.node.gateway.etcd.roster_keeper",
         "if applicant is not None and self._lacks_consent(newcomer):",
         "if applicant and applicant.value == 'new' and self._lacks_consent(newcomer):",
         "hraftd",
@@ -40,7 +40,7 @@ LAW_MUTANTS = (
     ),
     Mutant(
         "a late attempt's index is compared with an index of the log",
-        "hraftd.gateway.writes.attempts",
+        "hraftd.node.gateway.writes.attempts",
         "since >= self._store.client_index(self._recent_from)",
         "since >= self._recent_from",
         "hraftd",
@@ -65,7 +65,7 @@ LAW_MUTANTS = (
     ),
     Mutant(
         "a table that has forgotten a key ignores where the history starts",
-        "hraftd.gateway.writes.attempts",
+        "hraftd.node.gateway.writes.attempts",
         "since >= forgotten and since >= self.history_start",
         "since >= (forgotten or self.history_start)",
         "hraftd",
@@ -81,7 +81,7 @@ LAW_MUTANTS = (
     ),
     Mutant(
         "a hash names the revision at which its scan has ended",
-        "hraftd.etcd_api.cluster",
+        "hraftd.node.etcd_api.cluster",
         "        response = omit_defaults(\n            compact_revision=",
         "        latest = self._backend.revision\n"
         "        response = omit_defaults(\n            compact_revision=",

@@ -183,7 +183,10 @@ def _main(number: str, how: str, *numbers: str) -> None:
     if how == "tested":
         import pytest
 
-        own = f"tests/{mutant.module.split('.')[1]}"
+        # The layers inside hraftd.node have test folders of their own.
+        _, package, inner, *_ = mutant.module.split(".")
+        is_layer = package == "node" and Path("tests", inner).is_dir()
+        own = f"tests/{inner if is_layer else package}"
         paths = [f"tests/laws/{mutant.law}"] if mutant.law else [own, *_FOLDERS]
         # hraftd has a pytest plugin, so pytest would import all its modules itself, to
         # rewrite their assertions, and nothing would be planted.

@@ -100,7 +100,7 @@ RACE_MUTANTS = (
     # etcd's member calls during a join.
     Mutant(
         "a removal misses a member that has just joined",
-        "hraftd.etcd_api.members",
+        "hraftd.node.etcd_api.members",
         "if member := self._find(request, record.id):",
         "if member := None:",
         "hraftd",
@@ -116,7 +116,7 @@ RACE_MUTANTS = (
     ),
     Mutant(
         "a write of the roster overwrites one that it has not seen",
-        "hraftd.gateway.etcd.roster_keeper",
+        "hraftd.node.gateway.etcd.roster_keeper",
         "Transaction((unchanged,), (write,))",
         "Transaction((), (write,))",
         "hraftd",

@@ -70,13 +70,13 @@ def test_changed_lines_are_the_new_ones_of_the_product(tmp_path):
 
 @pytest.mark.skipif(sys.platform != "linux", reason="the command needs Linux")
 def test_only_a_test_that_fails_because_of_the_mutant_kills_it(tmp_path):
-    path = "hraftd/kv/etcd/layout.py"
+    path = "hraftd/node/kv/etcd/layout.py"
     mutations = find_mutations((ROOT / path).read_text("utf-8"), path)
     ids = {each.description: each.id for each in mutations}
     noticed = ids["__contains__: name < self.end -> name <= self.end"]
     missed = ids["__contains__: self.end is None or name < self.end -> name < self.end"]
     (tests := tmp_path / "test_span.py").write_text(
-        "from hraftd.kv.etcd.layout import Span\n"
+        "from hraftd.node.kv.etcd.layout import Span\n"
         "def test_broken(): assert 'z' in Span('', 'a', 'b')\n"
         "def test_end(): assert 'b' not in Span('', 'a', 'b')\n"
     )

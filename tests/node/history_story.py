@@ -8,7 +8,7 @@ from base64 import b64decode, b64encode
 from typing import TYPE_CHECKING, Any, NamedTuple
 from unittest.mock import patch
 
-from hraftd.kv.etcd import extras
+from hraftd.node.kv.etcd import extras
 from hraftd.node.recovery import stopped_node
 from hraftd.raft.configuration import Server
 from tests.tools.virtual_cluster import (

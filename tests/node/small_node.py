@@ -11,9 +11,9 @@ from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 
 from hraftd.common.tuning import SharedTuning, Tuning
-from hraftd.etcd_api.fallbacks.lease_sweeper import LeaseSweeper
-from hraftd.gateway.expiry import Expiry
-from hraftd.kv.store import KeyValueStore
+from hraftd.node.etcd_api.fallbacks.lease_sweeper import LeaseSweeper
+from hraftd.node.gateway.expiry import Expiry
+from hraftd.node.kv.store import KeyValueStore
 from hraftd.raft.ready import Timing
 from hraftd.server.raft_server import RaftServer
 from hraftd.server.snapshots.lifecycle import SnapshotPolicy

@@ -14,11 +14,11 @@ import pytest
 from twisted.internet.task import Clock
 
 from hraftd.common import log_throttle
-from hraftd.gateway import timeline
+from hraftd.node.gateway import timeline
+from hraftd.node.web.access import login_throttle
+from hraftd.node.web.fast_path import reading
+from hraftd.node.web.routes import keys
 from hraftd.replicated.journal.remote_calls import RemoteCalls
-from hraftd.web.access import login_throttle
-from hraftd.web.fast_path import reading
-from hraftd.web.routes import keys
 from tests.etcd_api import b64, kv
 from tests.etcd_api.grpc import Client, framed, message
 from tests.node.small_node import SIZE, SNAPSHOTS, TUNING, SmallNode

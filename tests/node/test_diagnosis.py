@@ -21,8 +21,8 @@ from twisted.logger import capturedLogs
 
 from hraftd.common.causes import Cause
 from hraftd.common.spelling import NATIVE
-from hraftd.gateway.status import ListedMember, NodeAddress, NodeStatus
 from hraftd.node.joining.leaderless import QUERY_SECONDS, LeaderlessDiagnosis
+from hraftd.node.status import ListedMember, NodeAddress, NodeStatus
 from hraftd.node.survey import NotJoined, Survey
 from hraftd.raft.configuration import Configuration
 from hraftd.raft.messages import Position

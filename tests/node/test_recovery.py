@@ -16,10 +16,16 @@ from hraftd.cli.offline.members_file import read_members
 from hraftd.common.markers import MarkerFile
 from hraftd.common.tuning import Tuning
 from hraftd.interfaces import StorageError
-from hraftd.kv.codec import encode_command
-from hraftd.kv.commands import BackupChunk, Delete, RequireVersion, Set, Timestamped
-from hraftd.kv.indexes import MAY_BE_LOST
-from hraftd.kv.store import KeyValueStore, Versioned
+from hraftd.node.kv.codec import encode_command
+from hraftd.node.kv.commands import (
+    BackupChunk,
+    Delete,
+    RequireVersion,
+    Set,
+    Timestamped,
+)
+from hraftd.node.kv.indexes import MAY_BE_LOST
+from hraftd.node.kv.store import KeyValueStore, Versioned
 from hraftd.node.recovery import CannotRecover, stopped_node
 from hraftd.raft.configuration import Configuration, Server, Suffrage
 from hraftd.raft.messages import Entry, HardState, NoOp, Piece, Snapshot

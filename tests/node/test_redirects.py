@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from hraftd.gateway.client_requests import TRANSFER_SECONDS
-from hraftd.gateway.forwarding import OnFollower
-from hraftd.kv.commands import DeletePrefix
+from hraftd.node.gateway.forwarding import OnFollower
+from hraftd.node.gateway.gateway import TRANSFER_SECONDS
+from hraftd.node.kv.commands import DeletePrefix
 from tests.tools.virtual_cluster import VirtualCluster, cluster
 
 __all__ = ["cluster"]

@@ -11,9 +11,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from msgspec.structs import fields, replace
 
-from hraftd.gateway.status import ListedMember, NodeAddress, NodeStatus, is_status
+from hraftd.node.status import ListedMember, NodeAddress, NodeStatus, is_status
+from hraftd.node.web.openapi.schemas import SCHEMAS
 from hraftd.server.identity.lineage import LogSummary
-from hraftd.web.openapi.schemas import SCHEMAS
 
 pytestmark = pytest.mark.medium
 

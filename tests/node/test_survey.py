@@ -7,8 +7,8 @@ from twisted.internet.address import IPv4Address
 from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 
-from hraftd.gateway.status import NodeStatus
 from hraftd.node.joining.contact import addresses_in
+from hraftd.node.status import NodeStatus
 from hraftd.node.survey import Survey, may_be_same
 
 HOSTS = {"one": ["10.0.0.1"], "two": ["10.0.0.2"], "both": ["10.0.0.2", "10.0.0.1"]}

@@ -1,1 +1,1 @@
-"""Tests of :mod:`hraftd.overload`."""
+"""Tests of :mod:`hraftd.common.overload`."""

@@ -3,7 +3,7 @@
 from collections import Counter
 from random import Random
 
-from hraftd.overload.fair_queue import FairQueue
+from hraftd.common.overload.fair_queue import FairQueue
 from tests.tools.seeds import SEED
 
 

@@ -4,8 +4,8 @@ import json
 
 import pytest
 
-from hraftd.overload.load_shedder import FLOOD_THRESHOLD
-from hraftd.web.connections.channel import BUFFER_BYTES
+from hraftd.common.overload.load_shedder import FLOOD_THRESHOLD
+from hraftd.node.web.connections.channel import BUFFER_BYTES
 from tests.overload.stalled import LARGE, StalledNode, post, request
 from tests.web import received
 

@@ -3,7 +3,7 @@
 import pytest
 from twisted.internet.task import Clock
 
-from hraftd.overload.load_shedder import FLOOD_THRESHOLD, LoadShedder
+from hraftd.common.overload.load_shedder import FLOOD_THRESHOLD, LoadShedder
 
 #: In seconds: the shortest wait that drives a caller off, the calm that ends a flood,
 #: and the longest flood. Steps of ``TICK`` add up without rounding.

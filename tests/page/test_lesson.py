@@ -11,7 +11,7 @@ import pytest
 
 from hraftd.lab.session import MAX_STATUS_BYTES, MAX_TRAFFIC_BYTES, Session
 from hraftd.lab.stage_files import FILES, as_one_file
-from hraftd.web.page_files import KINDS
+from hraftd.node.web.page_files import KINDS
 from tests.lab.lessons import NAMES, TERM_LENGTH, decode, lesson
 from tests.simulator.pages import content_of
 

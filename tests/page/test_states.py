@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from hraftd.web.page_files import DIRECTORY, KINDS
-from hraftd.web.routes.page import POLICY
+from hraftd.node.web.page_files import DIRECTORY, KINDS
+from hraftd.node.web.routes.page import POLICY
 
 from .conftest import check_appearance
 

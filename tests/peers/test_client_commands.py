@@ -8,7 +8,7 @@ import pytest
 from twisted.protocols import amp
 
 from hraftd import errors, interfaces
-from hraftd.encoding.entries import CodecError
+from hraftd.common.encoding.entries import CodecError
 from hraftd.interfaces import Applied, ReadConfirmation
 from hraftd.peers.arguments import MAX_COUNT, MAX_PACKED
 from hraftd.peers.boxes import MAX_BOX, PAIR_COST, REQUEST_OVERHEAD

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from twisted.protocols import amp
 
-from hraftd.encoding.entries import CodecError, pack_entries
+from hraftd.common.encoding.entries import CodecError, pack_entries
 from hraftd.peers.arguments import MAX_COUNT, MAX_PACKED
 from hraftd.peers.boxes import MAX_BOX, PAIR_COST
 from hraftd.peers.commands import (

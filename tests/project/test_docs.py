@@ -18,11 +18,11 @@ import pytest
 import hraftd
 from hraftd.cli.programs.variables import _PROTECTED
 from hraftd.cli.tap import Options
+from hraftd.node.web.parsing.target import PARAMETERS
+from hraftd.node.web.root import APIS
+from hraftd.node.web.routes.page import PageAPI
 from hraftd.server.requests.error_codes import ErrorCode
 from hraftd.server.snapshots.lifecycle import SnapshotPolicy
-from hraftd.web.parsing.target import PARAMETERS
-from hraftd.web.root import APIS
-from hraftd.web.routes.page import PageAPI
 from tests.integration.releases import RELEASED
 from tests.project.pages import PAGES, ROOT, literals, sections, text_of, without_blocks
 

@@ -6,18 +6,18 @@ import re
 
 from hraftd.cli.config_files import properties_format, toml_format, tree
 from hraftd.client.transport import connection_limit, connections
+from hraftd.common.encoding import nesting
 from hraftd.common.tuning import DEFAULT_TUNING as TUNING
-from hraftd.encoding import nesting
-from hraftd.gateway.limits import Limits
-from hraftd.kv import results
-from hraftd.kv.etcd import checks, keys, view
+from hraftd.node.gateway.limits import Limits
+from hraftd.node.kv import results
+from hraftd.node.kv.etcd import checks, keys, view
+from hraftd.node.web.parsing import target
+from hraftd.node.web.watching import watchers
 from hraftd.peers import forwarding_window
 from hraftd.replicated import classes
 from hraftd.replicated.encoding import values
 from hraftd.replicated.journal import outcomes
 from hraftd.replicated.remote import json_calls
-from hraftd.web.parsing import target
-from hraftd.web.watching import watchers
 from tests.project.pages import text_of
 
 REQUEST = Limits()
@@ -85,7 +85,7 @@ def test_documented_limits_match_the_code() -> None:
 
 
 def test_documented_grpc_limits_match_the_code() -> None:
-    from hraftd.etcd_api.grpc import connection, http2
+    from hraftd.node.etcd_api.grpc import connection, http2
 
     limits = {
         "Open calls of a node": [TUNING.stream_bytes],

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from hraftd.kv import declarations
+from hraftd.node.kv import declarations
 from tests.project.pages import PAGES, ROOT, as_blocking, blocks, text_of
 
 if TYPE_CHECKING:

@@ -16,24 +16,14 @@ pytestmark = pytest.mark.medium
 ROOT = Path(hraftd.__file__).parent
 
 #: The packages whose messages a running node logs or sends.
-PACKAGES = [
-    "etcd_api",
-    "gateway",
-    "kv",
-    "node",
-    "peers",
-    "raft",
-    "server",
-    "storage",
-    "web",
-]
+PACKAGES = ["node", "peers", "raft", "server", "storage"]
 
 #: The definitions that may name hraftd's own options, by the reason.
 EXEMPT = {
     "only a node with --secure gets there": """
         node/secure_setup.py:open_security node/survey.py:_WRONG_PASSWORD
         peers/inbound.py:_SPEAK_TLS peers/link.py:_opened
-        web/access/file_users.py etcd_api/unsupported.py:unsupported
+        node/web/access/file_users.py node/etcd_api/unsupported.py:unsupported
         node/secure_setup.py:OPENS_ETCD_USERS
     """,
     "etcd's flags have a message of their own": """

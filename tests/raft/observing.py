@@ -8,7 +8,7 @@ import pytest
 
 from hraftd.raft.invariants import InvariantViolated
 from hraftd.raft.ready import Ready
-from hraftd.testbed.checks.observer import Observer
+from hraftd.testing.testbed.checks.observer import Observer
 from tests.raft.one_server import server
 
 if TYPE_CHECKING:

@@ -22,7 +22,7 @@ from hraftd.raft.messages import (
     RequestVoteResponse,
     TimeoutNow,
 )
-from hraftd.testbed.checks.observer import Observer
+from hraftd.testing.testbed.checks.observer import Observer
 from tests.raft.observing import NOTHING, violated, watched
 from tests.raft.one_server import entries, member, server
 

@@ -16,7 +16,7 @@ from hraftd.raft.messages import (
     Piece,
 )
 from hraftd.raft.ready import ConfirmedRead, Timing
-from hraftd.testbed.checks.observer import Observer
+from hraftd.testing.testbed.checks.observer import Observer
 from tests.raft.observing import NOTHING, violated, watched
 from tests.raft.one_server import member, server
 from tests.raft.snapshots import snapshot_at, snapshot_of

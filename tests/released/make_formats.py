@@ -5,8 +5,8 @@ Run it like ``make.py``, in a checkout of that version, on a POSIX system::
 
     PYTHONPATH=. python .../tests/released/make_formats.py .../tests/released/VERSION
 
-The letters are those of :mod:`hraftd.kv.codec`. Each data directory belongs to node0,
-the only member of its cluster. The archive holds:
+The letters are those of :mod:`hraftd.node.kv.codec`. Each data directory belongs to
+node0, the only member of its cluster. The archive holds:
 
 ``log/``
     A data directory without a snapshot. Its log has a restore that begins with U, and
@@ -46,8 +46,8 @@ import msgspec
 from inventory import Article, Inventory, Unit
 
 import hraftd
-from hraftd.gateway.backups.backup_file import BackupReader
-from hraftd.kv.store import KeyValueStore
+from hraftd.node.gateway.backups.backup_file import BackupReader
+from hraftd.node.kv.store import KeyValueStore
 from hraftd.replicated import Member
 from tests.tools.etcd_json import call, prefix
 from tests.tools.nodes import NodeProcess, ProcessCluster

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from hraftd.gateway.backups.backup_file import BackupReader
-from hraftd.kv.store import KeyValueStore
+from hraftd.node.gateway.backups.backup_file import BackupReader
+from hraftd.node.kv.store import KeyValueStore
 from hraftd.replicated import Member
 from tests.released.inventory import Inventory
 from tests.tools.disks import reload

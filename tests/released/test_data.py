@@ -19,11 +19,11 @@ from urllib.parse import quote
 import pytest
 from attrs import evolve
 
-from hraftd.gateway.backups.backup_file import BackupReader
-from hraftd.kv.codec import decode_command, encode_command
-from hraftd.kv.commands import BackupChunk, Timestamped
-from hraftd.kv.records import Versioned
-from hraftd.kv.store import KeyValueStore
+from hraftd.node.gateway.backups.backup_file import BackupReader
+from hraftd.node.kv.codec import decode_command, encode_command
+from hraftd.node.kv.commands import BackupChunk, Timestamped
+from hraftd.node.kv.records import Versioned
+from hraftd.node.kv.store import KeyValueStore
 from hraftd.raft.configuration import Configuration, Suffrage
 from hraftd.raft.messages import Entry, HardState, NoOp
 from hraftd.storage.database import Database

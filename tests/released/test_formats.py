@@ -20,8 +20,8 @@ import msgspec
 import pytest
 
 from hraftd.common.markers import MarkerFile
-from hraftd.kv.codec import decode_command
-from hraftd.kv.etcd.layout import KEYS, span_of
+from hraftd.node.kv.codec import decode_command
+from hraftd.node.kv.etcd.layout import KEYS, span_of
 from hraftd.server.identity.comparison import decode_recovery
 from tests.integration.releases import before
 from tests.released.inventory import Inventory

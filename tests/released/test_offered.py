@@ -18,8 +18,8 @@ from typing import Any, Protocol
 
 import pytest
 
+from hraftd.node.web.openapi.document import DESCRIPTION
 from hraftd.simulator.__main__ import read_options
-from hraftd.web.openapi.document import DESCRIPTION
 from tests.released.offered import (
     describe,
     etcd_flags,

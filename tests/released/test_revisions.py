@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from hraftd.kv.codec import decode_command
-from hraftd.kv.etcd.batches import EtcdBatch
-from hraftd.kv.etcd.layout import KEYS
+from hraftd.node.kv.codec import decode_command
+from hraftd.node.kv.etcd.batches import EtcdBatch
+from hraftd.node.kv.etcd.layout import KEYS
 from tests.integration.releases import before
 from tests.released.stored import (
     chunks_of,

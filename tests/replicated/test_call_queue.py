@@ -7,8 +7,8 @@ from math import inf
 import pytest
 from twisted.internet.task import Clock
 
-from hraftd.overload.concurrency_limit import TARGET_SECONDS
-from hraftd.overload.load_shedder import LoadShedder
+from hraftd.common.overload.concurrency_limit import TARGET_SECONDS
+from hraftd.common.overload.load_shedder import LoadShedder
 from hraftd.replicated import command
 from hraftd.replicated.runtime.call_queue import Call, CallQueue
 from tests.replicated.virtual import VirtualMembers

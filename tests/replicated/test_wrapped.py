@@ -9,7 +9,7 @@ import pytest
 
 from hraftd.common.steps import run_to_completion
 from hraftd.common.tuning import Tuning
-from hraftd.kv.store import KeyValueStore
+from hraftd.node.kv.store import KeyValueStore
 from hraftd.replicated.checkpoints.codec import CheckpointCodec
 from hraftd.replicated.classes import Application
 from hraftd.replicated.journal.checkpointing import Checkpointer, Contents

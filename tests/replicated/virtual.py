@@ -7,10 +7,10 @@ from hraftd.raft.ready import Timing
 from hraftd.replicated.classes import Application
 from hraftd.replicated.runtime.service import ReplicatedService
 from hraftd.server.snapshots.lifecycle import SnapshotPolicy
-from hraftd.testbed.checks.monitor import Monitor
-from hraftd.testbed.clock import World
-from hraftd.testbed.machines import SimulatedCluster
-from hraftd.testbed.trace import Transcript
+from hraftd.testing.testbed.checks.monitor import Monitor
+from hraftd.testing.testbed.clock import World
+from hraftd.testing.testbed.machines import SimulatedCluster
+from hraftd.testing.testbed.trace import Transcript
 
 CALL_SECONDS = 1.5
 

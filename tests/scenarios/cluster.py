@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
     from hraftd.raft.consensus import ConsensusModule
     from hraftd.raft.ready import Timing
-    from hraftd.testbed.clock import Process
+    from hraftd.testing.testbed.clock import Process
     from tests.tools.servers import Message
 
 

@@ -12,8 +12,8 @@ from twisted.internet.protocol import Factory, Protocol
 from twisted.internet.task import Clock
 from twisted.internet.testing import StringTransport
 
+from hraftd.common.overload.load_shedder import LoadShedder
 from hraftd.node.secure_setup import wrap_in_tls
-from hraftd.overload.load_shedder import LoadShedder
 from hraftd.security import contexts
 from hraftd.security.certificates import new_authority, new_certificate
 

@@ -10,7 +10,7 @@ from attrs import evolve
 from msgspec.structs import replace
 
 from hraftd.common.spelling import NATIVE
-from hraftd.gateway.status import NodeStatus
+from hraftd.node.status import NodeStatus
 from hraftd.raft.messages import Position
 from hraftd.server.advice import advise
 from hraftd.server.identity.comparison import (

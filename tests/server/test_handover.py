@@ -10,8 +10,8 @@ from twisted.internet.defer import Deferred
 from twisted.logger import capturedLogs, formatEvent
 
 from hraftd.interfaces import Applied
-from hraftd.kv.codec import encode_command
-from hraftd.kv.commands import Set
+from hraftd.node.kv.codec import encode_command
+from hraftd.node.kv.commands import Set
 from hraftd.raft.configuration import Suffrage
 from hraftd.raft.errors import NotLeader
 from hraftd.raft.messages import AppendEntriesResponse, Unfitness

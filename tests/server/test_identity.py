@@ -12,7 +12,7 @@ from twisted.internet.task import Clock
 
 from hraftd.common.spelling import NATIVE
 from hraftd.errors import WrongCluster
-from hraftd.kv.store import KeyValueStore
+from hraftd.node.kv.store import KeyValueStore
 from hraftd.peers.link import LONGEST_PAUSE
 from hraftd.raft.configuration import Configuration, Server, Suffrage
 from hraftd.raft.log import Log

@@ -2,7 +2,7 @@
 Lease reads during leadership transfers whose messages are late or lost.
 
 Besides the reads that are checked here, the simulator's monitor checks the rules in
-:mod:`hraftd.testbed.checks.lease_rules` after each event.
+:mod:`hraftd.testing.testbed.checks.lease_rules` after each event.
 """
 
 from __future__ import annotations
@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from hraftd.gateway.reads import Consistency, ReadLevel
 from hraftd.interfaces import ReadConfirmation
+from hraftd.node.gateway.reads import Consistency, ReadLevel
 from hraftd.raft.messages import RequestVote, TimeoutNow
 from tests.tools.seeds import SEED
 from tests.tools.servers import ServerGroup

@@ -10,7 +10,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from hraftd.interfaces import ReadConfirmation
 from hraftd.raft.messages import TimeoutNow
 from hraftd.server.leadership.leases import LeasePolicy
-from hraftd.testbed.peers import SimulatedPeers
+from hraftd.testing.testbed.peers import SimulatedPeers
 from tests.tools.servers import ServerGroup, set_command
 
 if TYPE_CHECKING:

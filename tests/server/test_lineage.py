@@ -12,9 +12,9 @@ from twisted.internet.testing import MemoryReactorClock
 from twisted.trial.unittest import SynchronousTestCase
 from zope.interface import implementer
 
-from hraftd.gateway.status import NodeStatus
 from hraftd.interfaces import IFloorStorage, Lineage, TermStart
-from hraftd.kv.store import KeyValueStore
+from hraftd.node.kv.store import KeyValueStore
+from hraftd.node.status import NodeStatus
 from hraftd.raft.configuration import Configuration, Server
 from hraftd.raft.errors import ProtocolViolation
 from hraftd.raft.log import Log

@@ -15,9 +15,9 @@ from twisted.internet.task import Clock
 
 from hraftd.common.tuning import Tuning
 from hraftd.interfaces import StorageError
-from hraftd.kv.codec import encode_command
-from hraftd.kv.commands import Delete, Set
-from hraftd.kv.store import KeyValueStore
+from hraftd.node.kv.codec import encode_command
+from hraftd.node.kv.commands import Delete, Set
+from hraftd.node.kv.store import KeyValueStore
 from hraftd.raft.log import size_of
 from hraftd.raft.messages import Entry, HardState, NoOp, Piece
 from hraftd.server.capabilities import MachineCapabilities

@@ -7,8 +7,8 @@ from random import Random
 import pytest
 
 from hraftd.common.tuning import Tuning
-from hraftd.kv.codec import encode_command
-from hraftd.kv.commands import Delete, DeletePrefix, Set
+from hraftd.node.kv.codec import encode_command
+from hraftd.node.kv.commands import Delete, DeletePrefix, Set
 from hraftd.raft.log import ENTRY_OVERHEAD
 from hraftd.server.snapshots.lifecycle import ENTRY_BYTES, SnapshotPolicy
 from tests.tools.servers import ServerGroup

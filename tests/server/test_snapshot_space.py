@@ -14,8 +14,8 @@ from twisted.trial.unittest import SynchronousTestCase
 from hraftd.common.tuning import Tuning
 from hraftd.errors import DiskStalled, SnapshotImpossible
 from hraftd.interfaces import InsufficientSpace
-from hraftd.kv.codec import encode_command
-from hraftd.kv.commands import Delete, Set, Timestamped
+from hraftd.node.kv.codec import encode_command
+from hraftd.node.kv.commands import Delete, Set, Timestamped
 from hraftd.raft.messages import InstallSnapshot, Piece
 from hraftd.server.capabilities import StorageCapabilities
 from hraftd.server.snapshots.lifecycle import SnapshotPolicy

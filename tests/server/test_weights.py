@@ -7,7 +7,7 @@ from attrs import evolve
 
 from hraftd.common.tuning import DEFAULT_TUNING
 from hraftd.errors import Overloaded
-from hraftd.kv.store import KeyValueStore
+from hraftd.node.kv.store import KeyValueStore
 from hraftd.raft.outbox import MAX_COMMITTED
 from hraftd.server.snapshots.lifecycle import ENTRY_BYTES, SnapshotPolicy
 from tests.tools.servers import ServerGroup

@@ -4,20 +4,20 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from hraftd.gateway.reads import ReadLevel
 from hraftd.interfaces import Applied
-from hraftd.kv.commands import Delete, Set, Transaction
-from hraftd.kv.conditions import Absent, HasValue
-from hraftd.kv.declarations import needs_time
-from hraftd.kv.results import TransactionResult
+from hraftd.node.gateway.reads import ReadLevel
+from hraftd.node.kv.commands import Delete, Set, Transaction
+from hraftd.node.kv.conditions import Absent, HasValue
+from hraftd.node.kv.declarations import needs_time
+from hraftd.node.kv.results import TransactionResult
 from hraftd.server.requests.refusals import Refusal
-from hraftd.testbed.checks.linearizability import Read
+from hraftd.testing.testbed.checks.linearizability import Read
 from tests.tools import linearizability as single
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from hraftd.testbed.checks.linearizability import Operation
+    from hraftd.testing.testbed.checks.linearizability import Operation
 
 
 def must_be_linearizable(operations: Sequence[Operation]) -> None:

@@ -26,8 +26,8 @@ if TYPE_CHECKING:
 ROOT = Path(__file__).resolve().parent.parent.parent
 
 PACKAGES = (
-    *("client", "etcd", "gateway", "kv", "node", "peers", "raft", "replicated"),
-    *("server", "storage", "web"),
+    *("client", "node", "node/etcd_api", "node/gateway", "node/kv", "node/web"),
+    *("peers", "raft", "replicated", "server", "storage"),
 )
 
 #: The percentage of each package's statements that must be executed.
@@ -42,10 +42,10 @@ EXCLUDED = {
         "client/transport/tls_sockets.py",
         "node/secure_agent.py",
         "node/secure_setup.py",
-        "web/access/authentication.py",
-        "web/access/file_users.py",
-        "web/access/login_throttle.py",
-        "web/access/permissions.py",
+        "node/web/access/authentication.py",
+        "node/web/access/file_users.py",
+        "node/web/access/login_throttle.py",
+        "node/web/access/permissions.py",
     ),
     "the blocking and asyncio clients need threads and real sockets": (
         "client/aio.py",
@@ -62,7 +62,7 @@ EXCLUDED = {
         "node/logs/log_files.py",
         "node/logs/log_lines.py",
         "node/logs/log_writer.py",
-        "web/access/audit.py",
+        "node/web/access/audit.py",
     ),
     "the disk's thread, and the thread that hosts a member, are replaced": (
         "replicated/runtime/hosting.py",
@@ -160,16 +160,22 @@ def reach_of(coverage: Coverage, path: Path) -> FileReach:
     return FileReach(name, sorted(counted), counted.intersection(missed), excluded)
 
 
+def files_of(package: str) -> list[Path]:
+    """Return a package's files, without those of listed packages inside it."""
+    inner = [ROOT / "hraftd" / it for it in PACKAGES if it.startswith(f"{package}/")]
+    paths = sorted((ROOT / "hraftd" / package).rglob("*.py"))
+    return [path for path in paths if not any(map(path.is_relative_to, inner))]
+
+
 def report(data: Path, missing: Sequence[str]) -> bool:
     """Print the table, and return whether every package has reached the target."""
     coverage = Coverage(str(data), config_file=False)
     coverage.load()
     write, is_reached = sys.stdout.write, True
     everything: list[FileReach] = []
-    write(f"{'package':12}{'lines':>7}{'missed':>8}{'executed':>10}{'excluded':>10}\n")
+    write(f"{'package':14}{'lines':>7}{'missed':>8}{'executed':>10}{'excluded':>10}\n")
     for package in PACKAGES:
-        paths = sorted((ROOT / "hraftd" / package).rglob("*.py"))
-        files = [reach_of(coverage, path) for path in paths]
+        files = [reach_of(coverage, path) for path in files_of(package)]
         everything += files
         lines = sum(len(file.counted) for file in files)
         missed = sum(len(file.missed) for file in files)
@@ -177,7 +183,7 @@ def report(data: Path, missing: Sequence[str]) -> bool:
         share = 100 * (lines - missed) / lines
         is_reached &= share >= TARGET
         remark = "" if share >= TARGET else f"  below {TARGET}%"
-        write(f"{package:12}{lines:7}{missed:8}{share:9.1f}%{excluded:10}{remark}\n")
+        write(f"{package:14}{lines:7}{missed:8}{share:9.1f}%{excluded:10}{remark}\n")
     write("excluded lines:\n")
     for reason in EXCLUDED:
         write(f"{sum(file.excluded[reason] for file in everything):7} {reason}\n")
@@ -198,7 +204,7 @@ def main(arguments: Sequence[str]) -> int:
     )
     add = parser.add_argument
     add("--schedules", type=int, default=300, metavar="N", help="default: 300")
-    text = "list the missed lines of a package or a file, such as web or kv/store.py"
+    text = "list the missed lines of a package or a file, such as node/kv/store.py"
     add("--missing", action="append", default=[], metavar="PATH", help=text)
     text = "where the measurements are saved (default: .coverage.reach)"
     add("--data", type=Path, default=ROOT / ".coverage.reach", help=text)

@@ -10,7 +10,7 @@ from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from zope.interface.verify import verifyObject
 
 from hraftd.raft.invariants import InvariantViolated
-from hraftd.testbed.clock import Process, ProcessClock, World
+from hraftd.testing.testbed.clock import Process, ProcessClock, World
 
 
 def test_events_run_in_time_order_with_ties_in_scheduling_order() -> None:

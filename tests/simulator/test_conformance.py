@@ -20,11 +20,14 @@ pytestmark = [
 
 #: For each task, something in the product, and a wrong replacement for it.
 BUGS = {
-    "http_api": ("hraftd.web.key_responses.are_satisfied", lambda *_: True),
-    "etcd_api": ("hraftd.kv.etcd.keys._has_filters", lambda _: False),
+    "http_api": ("hraftd.node.web.key_responses.are_satisfied", lambda *_: True),
+    "etcd_api": ("hraftd.node.kv.etcd.keys._has_filters", lambda _: False),
     "client": ("hraftd.client.keys.ttl_options", lambda *_, **__: {}),
     "coordination": ("hraftd.client.locking.targets.parse_holder", lambda _: ""),
-    "monitoring": ("hraftd.web.access.origin_checks.is_from_page", lambda _: False),
+    "monitoring": (
+        "hraftd.node.web.access.origin_checks.is_from_page",
+        lambda _: False,
+    ),
 }
 
 

@@ -5,19 +5,27 @@ from __future__ import annotations
 import pytest
 from attrs import evolve
 
-from hraftd.gateway.reads import ReadLevel
 from hraftd.interfaces import Applied
-from hraftd.kv.codec import encode_command
-from hraftd.kv.commands import Command, Delete, Get, Idempotent, Set, Transaction, Write
-from hraftd.kv.conditions import HasValue
-from hraftd.kv.results import TransactionResult
-from hraftd.kv.store import Versioned
+from hraftd.node.gateway.reads import ReadLevel
+from hraftd.node.kv.codec import encode_command
+from hraftd.node.kv.commands import (
+    Command,
+    Delete,
+    Get,
+    Idempotent,
+    Set,
+    Transaction,
+    Write,
+)
+from hraftd.node.kv.conditions import HasValue
+from hraftd.node.kv.results import TransactionResult
+from hraftd.node.kv.store import Versioned
 from hraftd.raft.invariants import InvariantViolated
 from hraftd.raft.messages import Entry, NoOp
 from hraftd.server.requests.error_codes import ErrorCode
 from hraftd.server.requests.refusals import Refusal, unavailable, unknown
-from hraftd.testbed.checks.histories import check_history
-from hraftd.testbed.checks.linearizability import Operation, Read
+from hraftd.testing.testbed.checks.histories import check_history
+from hraftd.testing.testbed.checks.linearizability import Operation, Read
 from tests.simulator.linearizable import must_be_linearizable
 
 

@@ -19,7 +19,7 @@ from hraftd.raft.outbox import Outbox
 from hraftd.simulator import __main__ as command
 from hraftd.simulator import runs
 from hraftd.simulator.version import origin
-from hraftd.testbed.faults import KINDS
+from hraftd.testing.testbed.faults import KINDS
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -6,8 +6,8 @@ from random import Random
 
 import pytest
 
-from hraftd.testbed.clock import Process, World
-from hraftd.testbed.network import MessageStream, Network
+from hraftd.testing.testbed.clock import Process, World
+from hraftd.testing.testbed.network import MessageStream, Network
 
 
 def network(seed: int = 0) -> Network:

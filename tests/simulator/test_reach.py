@@ -41,7 +41,7 @@ def test_missed_ranges_span_lines_without_statements() -> None:
 def test_one_short_schedule_misses_the_target(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(reach, "PACKAGES", ("gateway",))
+    monkeypatch.setattr(reach, "PACKAGES", ("node/gateway",))
     data = ["--data", str(tmp_path / "data")]
     options = [
         "--schedules",
@@ -61,6 +61,7 @@ def test_one_short_schedule_misses_the_target(
     assert re.search(r"^gateway .* [5-8]\d\.\d% .*below 90%$", table, re.M)
     monkeypatch.setattr(reach, "TARGET", 50)
     assert (
-        reach.main([*data, "--saved", "--missing", "gateway/backups/streaming.py"]) == 0
+        reach.main([*data, "--saved", "--missing", "node/gateway/backups/streaming.py"])
+        == 0
     )
-    assert "gateway/backups/streaming.py misses " in capsys.readouterr().out
+    assert "node/gateway/backups/streaming.py misses " in capsys.readouterr().out

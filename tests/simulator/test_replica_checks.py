@@ -7,7 +7,7 @@ from itertools import count
 
 import pytest
 
-from hraftd.kv.store import KeyValueStore
+from hraftd.node.kv.store import KeyValueStore
 from hraftd.server.monitoring.replica_checks import ReplicaChecks
 from hraftd.simulator.failures import ScheduleFailed
 from hraftd.simulator.whole.checks.comparisons import COMPLETED

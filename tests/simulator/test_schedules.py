@@ -20,8 +20,8 @@ from hraftd.server.membership.changes import MembershipChanges
 from hraftd.server.raft_server import RaftServer
 from hraftd.simulator.events.operators import ACTIONS, TAKE_DOWN
 from hraftd.simulator.schedule import Schedule, ScheduleFailed
-from hraftd.testbed.faults import KINDS
-from hraftd.testbed.machines import SimulatedCluster
+from hraftd.testing.testbed.faults import KINDS
+from hraftd.testing.testbed.machines import SimulatedCluster
 from tests.simulator.linearizable import must_be_linearizable
 from tests.tools.seeds import SEED
 

@@ -11,10 +11,10 @@ from zope.interface.verify import verifyObject
 
 from hraftd.interfaces import IStorage, StorageError
 from hraftd.raft.messages import Entry, HardState
-from hraftd.testbed.checks.monitor import Monitor
-from hraftd.testbed.clock import Process, World
-from hraftd.testbed.storage import Disk, SimulatedStorage
-from hraftd.testbed.trace import Transcript
+from hraftd.testing.testbed.checks.monitor import Monitor
+from hraftd.testing.testbed.clock import Process, World
+from hraftd.testing.testbed.storage import Disk, SimulatedStorage
+from hraftd.testing.testbed.trace import Transcript
 
 if TYPE_CHECKING:
     from twisted.internet.defer import Deferred

@@ -15,7 +15,7 @@ import pytest
 from hraftd.simulator.whole.system.network import Network
 from hraftd.simulator.whole.system.program import Program
 from hraftd.simulator.whole.system.sockets import READABLE, WRITABLE, Endpoint, Socket
-from hraftd.testbed.clock import World
+from hraftd.testing.testbed.clock import World
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

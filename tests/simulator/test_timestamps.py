@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from hraftd.kv.codec import encode_command
-from hraftd.kv.commands import Timestamped
+from hraftd.node.kv.codec import encode_command
+from hraftd.node.kv.commands import Timestamped
 from hraftd.raft.invariants import InvariantViolated
-from hraftd.testbed.checks.histories import Stamps
-from hraftd.testbed.clock import Process, World
+from hraftd.testing.testbed.checks.histories import Stamps
+from hraftd.testing.testbed.clock import Process, World
 
 
 def check(*told: tuple[float, int], rates: tuple[float, ...] = (1.0,)) -> None:

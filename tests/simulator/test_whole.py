@@ -17,8 +17,8 @@ from pathlib import Path
 
 import pytest
 
-from hraftd.gateway.forwarding import Forwarding
 from hraftd.interfaces import Applied
+from hraftd.node.gateway.forwarding import Forwarding
 from hraftd.simulator import __main__ as command
 from hraftd.simulator.runs import run
 from hraftd.simulator.whole import situations

@@ -18,7 +18,7 @@ from tests.specification.tlc import SPEC, Failed, run_tlc
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from hraftd.testbed.checks.monitor import Monitor
+    from hraftd.testing.testbed.checks.monitor import Monitor
 
 
 @frozen

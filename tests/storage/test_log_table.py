@@ -10,8 +10,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from hraftd.common.encoding.entries import encode_payload
 from hraftd.common.tuning import Tuning
-from hraftd.encoding.entries import encode_payload
 from hraftd.raft.messages import Entry
 from hraftd.storage import log_table
 from hraftd.storage.tables import Meta, create_tables

@@ -14,7 +14,7 @@ import pytest
 from attrs import evolve
 from zope.interface.verify import verifyClass, verifyObject
 
-from hraftd.encoding.entries import encode_payload
+from hraftd.common.encoding.entries import encode_payload
 from hraftd.interfaces import IStorage, PersistentState, StorageError
 from hraftd.raft.messages import Entry, HardState, NoOp, Piece, Snapshot
 from tests.tools.disks import (

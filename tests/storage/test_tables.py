@@ -10,7 +10,7 @@ from zlib import crc32
 import pytest
 from attrs import evolve
 
-from hraftd.encoding.entries import encode_payload
+from hraftd.common.encoding.entries import encode_payload
 from hraftd.interfaces import PersistentState
 from hraftd.raft.messages import HardState
 from hraftd.storage.database import Database

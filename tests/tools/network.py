@@ -20,7 +20,7 @@ from twisted.web.client import Agent
 from hraftd.common.addresses import Address, parse_address
 from hraftd.simulator.whole.system import network as system
 from hraftd.simulator.whole.system.reactor import SimulatedReactor
-from hraftd.testbed.clock import World
+from hraftd.testing.testbed.clock import World
 
 if TYPE_CHECKING:
     from hraftd.simulator.whole.system.sockets import Endpoint

@@ -19,20 +19,20 @@ from attrs import define, evolve, field, frozen
 from twisted.internet.defer import Deferred, fail
 
 from hraftd.common.tuning import DEFAULT_TUNING, Tuning
-from hraftd.kv.codec import encode_command
-from hraftd.kv.commands import Set
+from hraftd.node.kv.codec import encode_command
+from hraftd.node.kv.commands import Set
 from hraftd.peers.outbound import NotConnected
 from hraftd.raft.configuration import Server
 from hraftd.raft.ready import Timing
 from hraftd.server.membership.voter_management import VotePolicy
 from hraftd.server.snapshots.lifecycle import SnapshotPolicy
 from hraftd.server.timers import ANNOUNCE_SECONDS, TICK
-from hraftd.testbed.checks.monitor import Monitor, MonitoredStore
-from hraftd.testbed.clock import Process, ProcessClock, World
-from hraftd.testbed.machines import Machine, SimulatedCluster
-from hraftd.testbed.network import Connection, MessageStream
-from hraftd.testbed.storage import Disk, SimulatedStorage
-from hraftd.testbed.trace import Transcript
+from hraftd.testing.testbed.checks.monitor import Monitor, MonitoredStore
+from hraftd.testing.testbed.clock import Process, ProcessClock, World
+from hraftd.testing.testbed.machines import Machine, SimulatedCluster
+from hraftd.testing.testbed.network import Connection, MessageStream
+from hraftd.testing.testbed.storage import Disk, SimulatedStorage
+from hraftd.testing.testbed.trace import Transcript
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -40,7 +40,7 @@ if TYPE_CHECKING:
     from twisted.python.failure import Failure
 
     from hraftd.interfaces import PersistentState
-    from hraftd.kv.store import KeyValueStore
+    from hraftd.node.kv.store import KeyValueStore
     from hraftd.raft.messages import Entry, HardState, Snapshot
     from hraftd.server.leadership.leases import LeasePolicy
     from hraftd.server.raft_server import RaftServer

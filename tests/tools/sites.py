@@ -16,13 +16,13 @@ from typing import TYPE_CHECKING, Any
 from attrs import field, frozen
 
 from hraftd.common.releases import CURRENT, UNKNOWN
-from hraftd.etcd_api.loading import load_etcd_api
-from hraftd.gateway.application import ApplicationSlot
-from hraftd.gateway.client_requests import Gateway
-from hraftd.gateway.writes.version_gate import VersionGate
+from hraftd.node.etcd_api.loading import load_etcd_api
+from hraftd.node.gateway.application import ApplicationSlot
+from hraftd.node.gateway.gateway import Gateway
+from hraftd.node.gateway.writes.version_gate import VersionGate
 from hraftd.node.member_queries import MemberQueries
+from hraftd.node.web.site import HttpSite, SiteOptions
 from hraftd.server.monitoring.stats import PeerTraffic
-from hraftd.web.site import HttpSite, SiteOptions
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -30,11 +30,11 @@ if TYPE_CHECKING:
     from twisted.internet.interfaces import IReactorTime
 
     from hraftd.common.releases import PeerVersion
-    from hraftd.kv.store import KeyValueStore
+    from hraftd.node.kv.store import KeyValueStore
+    from hraftd.node.web.access.audit import AuditLog
+    from hraftd.node.web.context import PeerStats
     from hraftd.security.credentials import NodeSecurity
     from hraftd.server.raft_server import RaftServer
-    from hraftd.web.access.audit import AuditLog
-    from hraftd.web.context import PeerStats
 
 
 #: The options of a site, unless a test overrides them.
@@ -102,7 +102,7 @@ def build_site(
     """
     Return a site that serves the native API and etcd's API through ``gateway``.
 
-    :param options: fields of :class:`~hraftd.web.site.SiteOptions`.
+    :param options: fields of :class:`~hraftd.node.web.site.SiteOptions`.
     """
     access = None if security is None else lambda: security.access()
     return HttpSite(

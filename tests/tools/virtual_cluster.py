@@ -30,7 +30,7 @@ from hraftd.simulator.whole.system.disk import SimulatedStorage
 from hraftd.simulator.whole.system.network import Network
 from hraftd.simulator.whole.system.reactor import SimulatedReactor
 from hraftd.simulator.whole.users.member import HostedMember
-from hraftd.testbed.clock import World
+from hraftd.testing.testbed.clock import World
 from tests.etcd_api.etcd_files import database, key_value, log, position, restore
 from tests.replicated.tally import Tally
 

@@ -9,7 +9,7 @@ from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
 
-from hraftd.gateway.limits import Limits
+from hraftd.node.gateway.limits import Limits
 from tests.web import Answer, Browser, OneNode, connect, received
 
 

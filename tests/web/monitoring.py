@@ -9,9 +9,9 @@ from typing import Any
 from prometheus_client.parser import text_string_to_metric_families
 from twisted.internet.task import Clock
 
-from hraftd.kv.store import KeyValueStore
+from hraftd.node.kv.store import KeyValueStore
+from hraftd.node.web.access.audit import AuditLog
 from hraftd.server.monitoring.slowness import SlowPart, Symptom
-from hraftd.web.access.audit import AuditLog
 from tests.tools.sites import FakePeerStats, build_gateway, build_site
 from tests.web import ME, Browser, OneNode, ScriptedServer
 from tests.web.secure import Connection, Directory, SecureNodes, request

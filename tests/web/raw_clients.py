@@ -9,8 +9,8 @@ from functools import cache
 import h11
 from twisted.internet.task import Clock
 
-from hraftd.kv.codec import encode_command
-from hraftd.kv.commands import Set
+from hraftd.node.kv.codec import encode_command
+from hraftd.node.kv.commands import Set
 from hraftd.security import contexts
 from hraftd.security.certificates import new_authority, new_certificate
 from hraftd.security.tls import TlsFactory

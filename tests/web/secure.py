@@ -19,7 +19,7 @@ from tests.web import OneNode, connect, received
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
 
-    from hraftd.web.connections.proxies import Network
+    from hraftd.node.web.connections.proxies import Network
     from tests.web import Answer
 
 _DATE = re.compile(rb"\r\nDate: [^\r]*\r\n")

@@ -11,7 +11,7 @@ from twisted.internet.testing import StringTransport
 from twisted.python.failure import Failure
 
 if TYPE_CHECKING:
-    from hraftd.web.site import HttpSite
+    from hraftd.node.web.site import HttpSite
 
 
 @frozen

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from hraftd.web.admission import MAX_CHEAP_BYTES, is_bulk_body
+from hraftd.node.web.admission import MAX_CHEAP_BYTES, is_bulk_body
 
 #: A renewal has fewer strings than this.
 MANY = 32

@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING
 import pytest
 from twisted.trial.unittest import SynchronousTestCase
 
-from hraftd.gateway.expiry import POLL_SECONDS
 from hraftd.interfaces import Applied
+from hraftd.node.gateway.expiry import POLL_SECONDS
 from hraftd.server.timers import TICK
 from tests.tools.site_cluster import SiteCluster
 

@@ -8,8 +8,8 @@ import pytest
 
 from hraftd.common.tuning import DEFAULT_TUNING
 from hraftd.node.logs.log_writer import MAX_LENGTH
-from hraftd.web.access.audit import KEYS_LENGTH
-from hraftd.web.connections.proxies import parse_proxy
+from hraftd.node.web.access.audit import KEYS_LENGTH
+from hraftd.node.web.connections.proxies import parse_proxy
 from tests.web import SLOW_HEADER
 from tests.web.monitoring import Audited
 from tests.web.secure import SECRET, Connection, request

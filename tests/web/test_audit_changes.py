@@ -10,10 +10,10 @@ from typing import Any
 import pytest
 from twisted.internet.task import Clock
 
-from hraftd.kv.store import KeyValueStore
+from hraftd.node.kv.store import KeyValueStore
 from hraftd.node.logs.log_writer import MAX_LENGTH
+from hraftd.node.web.access.audit import AuditLog
 from hraftd.raft.errors import NotLeader
-from hraftd.web.access.audit import AuditLog
 from tests.tools.sites import build_gateway, build_site
 from tests.web import LEADER, SLOW_HEADER, Browser, ScriptedServer
 from tests.web.monitoring import Audited

@@ -11,11 +11,11 @@ from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
 
-from hraftd.gateway.backups.backup_file import BackupReader
-from hraftd.gateway.backups.streaming import RestoreUpload
-from hraftd.kv.codec import encode_command
-from hraftd.kv.commands import Delete, Set
-from hraftd.web.routes.backups import STALLED_SECONDS
+from hraftd.node.gateway.backups.backup_file import BackupReader
+from hraftd.node.gateway.backups.streaming import RestoreUpload
+from hraftd.node.kv.codec import encode_command
+from hraftd.node.kv.commands import Delete, Set
+from hraftd.node.web.routes.backups import STALLED_SECONDS
 from tests.tools.site_cluster import SiteCluster
 from tests.web import OneNode, connect, received
 

@@ -11,10 +11,9 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from hraftd.gateway.limits import Limits
-from hraftd.raft.configuration import Server, Suffrage
-from hraftd.web.parsing import bodies, documents
-from hraftd.web.parsing.bodies import (
+from hraftd.node.gateway.limits import Limits
+from hraftd.node.web.parsing import bodies, documents
+from hraftd.node.web.parsing.bodies import (
     json_object,
     newcomer,
     nothing,
@@ -23,9 +22,10 @@ from hraftd.web.parsing.bodies import (
     raw_value,
     successor,
 )
-from hraftd.web.parsing.documents import LARGE_BYTES
-from hraftd.web.parsing.transactions import transaction_in_steps
-from hraftd.web.responses import Refusal
+from hraftd.node.web.parsing.documents import LARGE_BYTES
+from hraftd.node.web.parsing.transactions import transaction_in_steps
+from hraftd.node.web.responses import Refusal
+from hraftd.raft.configuration import Server, Suffrage
 
 if TYPE_CHECKING:
     from collections.abc import Generator

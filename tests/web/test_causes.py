@@ -9,8 +9,8 @@ import pytest
 from hraftd.client.responses import Reply
 from hraftd.common.causes import Cause, read_cause
 from hraftd.errors import SnapshotImpossible
+from hraftd.node.web.responses import error_content
 from hraftd.server.requests.refusals import refusal_of
-from hraftd.web.responses import error_content
 
 
 @pytest.mark.parametrize(

@@ -10,9 +10,9 @@ from twisted.internet.address import IPv4Address
 from twisted.trial.unittest import SynchronousTestCase
 
 from hraftd import __version__
+from hraftd.node.web.connections.request import Request
 from hraftd.raft.configuration import Configuration, Suffrage
 from hraftd.raft.messages import Snapshot
-from hraftd.web.connections.request import Request
 from tests.web import LEADER, ME, OTHER, Answer, ScriptedServer, ask
 
 JOIN = {"id": OTHER.id, "addr": OTHER.raft, "http": OTHER.http}

@@ -10,9 +10,9 @@ import pytest
 from twisted.internet.defer import Deferred, succeed
 
 from hraftd.client.transport.connections import Connections
-from hraftd.gateway.timeline import KEPT, Timeline
+from hraftd.node.gateway.timeline import KEPT, Timeline
+from hraftd.node.web.watching.leader_report import LeaderReport
 from hraftd.raft.configuration import Server
-from hraftd.web.watching.leader_report import LeaderReport
 from tests.tools.site_cluster import SiteCluster
 from tests.web.streams import Stream
 

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from hraftd.kv.records import Versioned
+from hraftd.node.kv.records import Versioned
 from tests.web.exchanges import OneNodeTestCase
 
 if TYPE_CHECKING:

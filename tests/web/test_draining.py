@@ -4,7 +4,7 @@ import pytest
 from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 
-from hraftd.web.connections.channel import GRACE_SECONDS, QUIET_SECONDS
+from hraftd.node.web.connections.channel import GRACE_SECONDS, QUIET_SECONDS
 from tests.etcd_api.grpc import Client, framed, message
 from tests.etcd_api.grpc.frames import DATA, GOAWAY, HEADERS, PING, frame, frames_in
 from tests.web import OneNode

@@ -12,10 +12,10 @@ import pytest
 from jsonschema import Draft202012Validator
 from twisted.internet.task import Clock
 
+from hraftd.node.web.openapi.document import DESCRIPTION
+from hraftd.node.web.openapi.schemas import SCHEMAS
+from hraftd.node.web.site import HttpSite
 from hraftd.server.requests.error_codes import ErrorCode
-from hraftd.web.openapi.document import DESCRIPTION
-from hraftd.web.openapi.schemas import SCHEMAS
-from hraftd.web.site import HttpSite
 from tests.tools.grpc_codes import Code
 from tests.web import Answer, OneNode, received
 from tests.web.secure import Connection, SecureNodes

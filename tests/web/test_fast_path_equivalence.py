@@ -22,17 +22,17 @@ from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 
 from hraftd.errors import LeadershipLost, Overloaded, Stopped
-from hraftd.gateway.forwarding import OnFollower
-from hraftd.gateway.limits import Limits
-from hraftd.gateway.reads import ReadLevel
 from hraftd.interfaces import Applied
-from hraftd.kv.codec import decode_command
-from hraftd.kv.store import KeyValueStore
+from hraftd.node.gateway.forwarding import OnFollower
+from hraftd.node.gateway.limits import Limits
+from hraftd.node.gateway.reads import ReadLevel
+from hraftd.node.kv.codec import decode_command
+from hraftd.node.kv.store import KeyValueStore
+from hraftd.node.web.access.audit import AuditLog
+from hraftd.node.web.connections.proxies import parse_proxy
+from hraftd.node.web.site import HttpSite
 from hraftd.raft.configuration import Configuration
 from hraftd.raft.errors import NotLeader, TransferInProgress
-from hraftd.web.access.audit import AuditLog
-from hraftd.web.connections.proxies import parse_proxy
-from hraftd.web.site import HttpSite
 from tests.tools.servers import ServerGroup, set_command
 from tests.tools.sites import build_gateway, build_site
 from tests.web import LEADER, OTHER, ScriptedServer, connect, http_figures

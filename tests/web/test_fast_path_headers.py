@@ -2,7 +2,8 @@
 The fast path knows every header that can change how its routes are served.
 
 It skips all other headers, so code that read one would behave differently on the two
-paths. To fix a failure here, add the header to :mod:`hraftd.web.fast_path.reading`.
+paths. To fix a failure here, add the header to
+:mod:`hraftd.node.web.fast_path.reading`.
 """
 
 from __future__ import annotations
@@ -18,11 +19,11 @@ from twisted.internet.defer import succeed
 from twisted.internet.task import Clock
 from twisted.web.http_headers import Headers
 
-import hraftd.web
-from hraftd.gateway.pending import Pending
-from hraftd.web.access.audit import AuditLog
-from hraftd.web.connections.proxies import parse_proxy
-from hraftd.web.fast_path.reading import KNOWN_HEADERS
+import hraftd.node.web
+from hraftd.node.gateway.pending import Pending
+from hraftd.node.web.access.audit import AuditLog
+from hraftd.node.web.connections.proxies import parse_proxy
+from hraftd.node.web.fast_path.reading import KNOWN_HEADERS
 from tests.tools.sites import build_site
 from tests.web import OneNode, received
 from tests.web.secure import Connection, Directory, request
@@ -160,7 +161,7 @@ def test_serving_a_fast_route_through_twisted_web_reads_only_known_headers() -> 
 def test_source_code_names_only_known_headers() -> None:
     """A header may be read in a branch that the test above misses."""
     names = set()
-    package = Path(hraftd.web.__file__).parents[1]
+    package = Path(hraftd.node.web.__file__).parents[1]
     for path in [
         *package.glob("web/**/[a-z]*.py"),
         *package.glob("etcd_api/**/[a-z]*.py"),

@@ -9,15 +9,15 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from twisted.web.http_headers import Headers
 
-from hraftd.kv.conditions import Absent, ChangedAt, Condition, Exists, NotChangedAt
-from hraftd.kv.records import Versioned
-from hraftd.web.parsing.headers import (
+from hraftd.node.kv.conditions import Absent, ChangedAt, Condition, Exists, NotChangedAt
+from hraftd.node.kv.records import Versioned
+from hraftd.node.web.parsing.headers import (
     are_satisfied,
     no_preconditions,
     parse_idempotency_key,
     preconditions,
 )
-from hraftd.web.responses import Refusal
+from hraftd.node.web.responses import Refusal
 
 
 def with_header(name: str, *values: bytes) -> SimpleNamespace:

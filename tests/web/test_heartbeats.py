@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from hraftd.kv.codec import encode_command
-from hraftd.kv.commands import Set
-from hraftd.web.watching.heartbeats import HEARTBEAT_SECONDS
+from hraftd.node.kv.codec import encode_command
+from hraftd.node.kv.commands import Set
+from hraftd.node.web.watching.heartbeats import HEARTBEAT_SECONDS
 from tests.web.watched import Watched
 from tests.web.wires import ASK
 

@@ -9,12 +9,12 @@ from attrs import evolve
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
-from hraftd.gateway.limits import Limits
-from hraftd.gateway.reads import ReadLevel
 from hraftd.interfaces import ReadConfirmation
-from hraftd.kv.codec import encode_command
-from hraftd.kv.commands import Set
-from hraftd.kv.store import KeyValueStore
+from hraftd.node.gateway.limits import Limits
+from hraftd.node.gateway.reads import ReadLevel
+from hraftd.node.kv.codec import encode_command
+from hraftd.node.kv.commands import Set
+from hraftd.node.kv.store import KeyValueStore
 from hraftd.raft.configuration import Configuration, Suffrage
 from hraftd.raft.errors import NotLeader
 from tests.tools.sites import build_gateway, build_site

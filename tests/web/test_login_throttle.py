@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from twisted.internet.task import Clock
 
-from hraftd.web.access.login_throttle import (
+from hraftd.node.web.access.login_throttle import (
     FIRST,
     LOGIN_INTERVAL_SECONDS,
     MAX_ADDRESSES,

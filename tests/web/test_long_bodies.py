@@ -12,9 +12,9 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from hraftd.common.steps import STEP_DELAY_SECONDS
 from hraftd.common.tuning import DEFAULT_TUNING, Tuning
-from hraftd.gateway.limits import Limits
-from hraftd.web.parsing.bodies import pairs, pairs_in_steps
-from hraftd.web.responses import Refusal
+from hraftd.node.gateway.limits import Limits
+from hraftd.node.web.parsing.bodies import pairs, pairs_in_steps
+from hraftd.node.web.responses import Refusal
 from tests.web import Browser, OneNode
 
 LIMITS = Limits(max_pairs=9, max_key_bytes=6)

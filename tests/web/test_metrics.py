@@ -11,9 +11,9 @@ import pytest
 import yaml
 from twisted.internet.task import Clock
 
-from hraftd.kv.store import KeyValueStore
+from hraftd.node.kv.store import KeyValueStore
+from hraftd.node.web.monitoring.metrics import ROLES, histogram
 from hraftd.server.monitoring.stats import Durations
-from hraftd.web.monitoring.metrics import ROLES, histogram
 from tests.project.pages import literals, text_of
 from tests.tools.sites import build_gateway, build_site
 from tests.web import FakeReplicaChecks, ScriptedServer

@@ -16,11 +16,11 @@ from jsonschema import Draft202012Validator
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
-from hraftd.web.monitoring.http_metrics import route_template
-from hraftd.web.monitoring.probe_paths import PROBE_PATHS
-from hraftd.web.openapi.document import DESCRIPTION
-from hraftd.web.openapi.schemas import SCHEMAS
-from hraftd.web.root import APIS
+from hraftd.node.web.monitoring.http_metrics import route_template
+from hraftd.node.web.monitoring.probe_paths import PROBE_PATHS
+from hraftd.node.web.openapi.document import DESCRIPTION
+from hraftd.node.web.openapi.schemas import SCHEMAS
+from hraftd.node.web.root import APIS
 from tests.web import Browser, OneNode
 
 if TYPE_CHECKING:

@@ -12,14 +12,14 @@ from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
 
-from hraftd.gateway.expiry import Expiry
 from hraftd.interfaces import Applied
-from hraftd.kv.store import KeyValueStore
+from hraftd.node.gateway.expiry import Expiry
+from hraftd.node.kv.store import KeyValueStore
+from hraftd.node.web.monitoring.http_metrics import OTHER, HttpMetrics, route_template
+from hraftd.node.web.monitoring.metrics import traffic_metrics
+from hraftd.node.web.root import APIS
+from hraftd.node.web.routes.keys import KeyAPI
 from hraftd.raft.configuration import Configuration
-from hraftd.web.monitoring.http_metrics import OTHER, HttpMetrics, route_template
-from hraftd.web.monitoring.metrics import traffic_metrics
-from hraftd.web.root import APIS
-from hraftd.web.routes.keys import KeyAPI
 from tests.tools.sites import build_gateway, build_site
 from tests.web import (
     LEADER,

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 from twisted.internet.task import Clock
 
+from hraftd.node.web.access.origin_checks import parse_origin
 from hraftd.raft.configuration import Configuration, Server
-from hraftd.web.access.origin_checks import parse_origin
 from tests.tools.sites import build_site
 from tests.web import Answer, OneNode, ScriptedServer
 from tests.web.exchanges import ask, exchange

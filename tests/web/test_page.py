@@ -8,8 +8,8 @@ import re
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
-from hraftd.kv.commands import Set
 from hraftd.lab.stage_files import FILES
+from hraftd.node.kv.commands import Set
 from tests.web import Answer, Browser, OneNode
 from tests.web.streams import Stream
 

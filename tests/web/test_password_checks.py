@@ -9,8 +9,8 @@ from twisted.internet.defer import Deferred, fail
 from twisted.internet.task import Clock
 
 from hraftd.errors import Overloaded
-from hraftd.web.access.login_throttle import FIRST
-from hraftd.web.access.password_checks import Login, PasswordChecks
+from hraftd.node.web.access.login_throttle import FIRST
+from hraftd.node.web.access.password_checks import Login, PasswordChecks
 
 
 def test_full_hashing_queue_refuses_waiting_logins_without_recursion() -> None:

@@ -17,12 +17,12 @@ from twisted.internet.task import Clock
 from twisted.logger import capturedLogs, formatEvent
 
 from hraftd.common import steps
-from hraftd.gateway.forwarding import OnFollower
-from hraftd.kv.store import KeyValueStore
+from hraftd.node.gateway.forwarding import OnFollower
+from hraftd.node.kv.store import KeyValueStore
+from hraftd.node.web.access.login_throttle import FIRST, LOGIN_INTERVAL_SECONDS
+from hraftd.node.web.root import APIS
 from hraftd.raft.errors import NotLeader
 from hraftd.security.users import Users
-from hraftd.web.access.login_throttle import FIRST, LOGIN_INTERVAL_SECONDS
-from hraftd.web.root import APIS
 from tests.tools.servers import ServerGroup
 from tests.tools.sites import build_gateway, build_site
 from tests.web import LEADER, Answer, ScriptedServer, received
@@ -172,7 +172,7 @@ def test_route_without_an_access_rule_is_refused(
 
     assert nodes.ask("GET /forgotten", "prometheus").code == 404
     assert nodes.ask("POST /status", "prometheus").code == 405
-    monkeypatch.setattr("hraftd.web.root.APIS", (*APIS, ForgottenAPI))
+    monkeypatch.setattr("hraftd.node.web.root.APIS", (*APIS, ForgottenAPI))
     for line in ("GET /forgotten", "POST /status"):
         assert nodes.ask(line).code == 401
         for user in ("prometheus", "admin"):

@@ -8,8 +8,8 @@ import pytest
 from twisted.logger import capturedLogs, formatEvent
 from twisted.web.http_headers import Headers
 
-from hraftd.web.connections.proxies import client_address, parse_proxy
-from hraftd.web.connections.request import Request
+from hraftd.node.web.connections.proxies import client_address, parse_proxy
+from hraftd.node.web.connections.request import Request
 from tests.web.secure import SecureNodes
 
 PROXIES = [parse_proxy(text) for text in ("10.0.0.5", " 10.1.0.0/16", "fd00::1")]

@@ -23,7 +23,6 @@ from hraftd.errors import (
     SnapshotImpossible,
     Stopped,
 )
-from hraftd.gateway.forwarding import OnFollower
 from hraftd.interfaces import (
     AddServer,
     Applied,
@@ -31,8 +30,9 @@ from hraftd.interfaces import (
     RemoveServer,
     TransferLeadership,
 )
-from hraftd.kv.codec import encode_command
-from hraftd.kv.commands import Delete, Set
+from hraftd.node.gateway.forwarding import OnFollower
+from hraftd.node.kv.codec import encode_command
+from hraftd.node.kv.commands import Delete, Set
 from hraftd.raft.configuration import Configuration
 from hraftd.raft.errors import (
     NotLeader,

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from hraftd.node.joining.leaderless import QUERY_SECONDS, LeaderlessDiagnosis
-from hraftd.web.root import APIS
+from hraftd.node.web.root import APIS
 from tests.tools.servers import member
 from tests.tools.site_cluster import SiteCluster
 

@@ -10,9 +10,9 @@ from twisted.internet.defer import fail
 from twisted.internet.task import Clock
 
 from hraftd.errors import Overloaded
+from hraftd.node.web.responses import refused
 from hraftd.server.requests.error_codes import ErrorCode
 from hraftd.server.requests.refusals import Refusal
-from hraftd.web.responses import refused
 from tests.tools.cycles import dead_cycles, is_precious
 from tests.web import SLOW_HEADER, OneNode
 from tests.web.secure import Connection, request

@@ -14,7 +14,7 @@ from attrs import frozen
 from twisted.internet.task import Clock
 from twisted.internet.testing import StringTransport
 
-from hraftd.web.connections.channel import BUFFER_BYTES, SLICE_SECONDS
+from hraftd.node.web.connections.channel import BUFFER_BYTES, SLICE_SECONDS
 from tests.tools.seeds import SEED
 from tests.tools.sites import build_site
 from tests.web import SLOW_HEADER, Answer, OneNode, received

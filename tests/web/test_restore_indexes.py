@@ -14,10 +14,10 @@ from twisted.logger import capturedLogs, formatEvent
 
 from hraftd.common.tuning import SharedTuning, Tuning
 from hraftd.errors import DiskStalled, Overloaded, Stopped
-from hraftd.gateway.backups import streaming as backups
-from hraftd.gateway.backups.backup_file import BackupReader
-from hraftd.gateway.backups.streaming import RestoreUpload
-from hraftd.kv.store import KeyValueStore
+from hraftd.node.gateway.backups import streaming as backups
+from hraftd.node.gateway.backups.backup_file import BackupReader
+from hraftd.node.gateway.backups.streaming import RestoreUpload
+from hraftd.node.kv.store import KeyValueStore
 from hraftd.raft.messages import AppendEntries
 from tests.tools.seeds import SEED
 from tests.tools.servers import ServerGroup
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
     from twisted.internet.defer import Deferred
 
-    from hraftd.gateway.writes.outcomes import Written
+    from hraftd.node.gateway.writes.outcomes import Written
     from tests.web import Answer
 
 

@@ -12,7 +12,7 @@ from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 
 from hraftd.common.tuning import Tuning
-from hraftd.gateway.backups.stale_uploads import StaleUploads
+from hraftd.node.gateway.backups.stale_uploads import StaleUploads
 from tests.etcd_api import b64
 from tests.tools.site_cluster import SiteCluster
 from tests.web import Answer, Browser, OneNode, connect

@@ -5,10 +5,10 @@ import json
 import pytest
 from twisted.internet.defer import Deferred
 
+from hraftd.common.overload.load_shedder import FLOOD_THRESHOLD
 from hraftd.common.tuning import DEFAULT_TUNING
-from hraftd.overload.load_shedder import FLOOD_THRESHOLD
-from hraftd.web.admission import MAX_CHEAP_BYTES
-from hraftd.web.connections.channel import BUFFER_BYTES, Flow
+from hraftd.node.web.admission import MAX_CHEAP_BYTES
+from hraftd.node.web.connections.channel import BUFFER_BYTES, Flow
 from tests.node.small_node import SmallNode
 from tests.overload.stalled import StalledNode
 from tests.web import received

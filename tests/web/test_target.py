@@ -6,10 +6,10 @@ from types import SimpleNamespace
 
 import pytest
 
-from hraftd.gateway.forwarding import OnFollower
-from hraftd.gateway.limits import Limits
-from hraftd.gateway.reads import Consistency, ReadLevel
-from hraftd.web.parsing.target import (
+from hraftd.node.gateway.forwarding import OnFollower
+from hraftd.node.gateway.limits import Limits
+from hraftd.node.gateway.reads import Consistency, ReadLevel
+from hraftd.node.web.parsing.target import (
     ELSEWHERE,
     FRESH,
     Page,
@@ -22,7 +22,7 @@ from hraftd.web.parsing.target import (
     query,
     segments,
 )
-from hraftd.web.responses import Refusal
+from hraftd.node.web.responses import Refusal
 
 
 def parameters(text: str, *known: str) -> dict[str, str]:

@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from hraftd.web.connections.teardown import LINGER
+from hraftd.node.web.connections.teardown import LINGER
 from tests.web.raw_clients import LARGE, RawClient, Served
 
 pytestmark = [

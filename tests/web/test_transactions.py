@@ -8,14 +8,14 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from hraftd.gateway.limits import Limits
-from hraftd.kv.commands import Delete, Get, Set, Transaction
-from hraftd.kv.conditions import Absent, ChangedAt, Exists, HasValue
-from hraftd.kv.records import Versioned
-from hraftd.kv.results import TransactionResult
-from hraftd.web.parsing.documents import LARGE_BYTES
-from hraftd.web.parsing.transactions import format_result, transaction
-from hraftd.web.responses import Refusal
+from hraftd.node.gateway.limits import Limits
+from hraftd.node.kv.commands import Delete, Get, Set, Transaction
+from hraftd.node.kv.conditions import Absent, ChangedAt, Exists, HasValue
+from hraftd.node.kv.records import Versioned
+from hraftd.node.kv.results import TransactionResult
+from hraftd.node.web.parsing.documents import LARGE_BYTES
+from hraftd.node.web.parsing.transactions import format_result, transaction
+from hraftd.node.web.responses import Refusal
 
 LIMITS = Limits()
 SMALL = Limits(max_key_bytes=4, max_value_bytes=4, max_operations=3)

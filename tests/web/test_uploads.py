@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 from twisted.internet.task import Clock
 
-from hraftd.gateway.forwarding import OnFollower
-from hraftd.kv.store import KeyValueStore
+from hraftd.node.gateway.forwarding import OnFollower
+from hraftd.node.kv.store import KeyValueStore
 from hraftd.raft.configuration import Configuration
 from tests.tools.sites import build_gateway, build_site
 from tests.web import LEADER, ME, OTHER, Answer, OneNode, ScriptedServer, received

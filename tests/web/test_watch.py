@@ -10,12 +10,12 @@ import pytest
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
-from hraftd.gateway.availability import CUT_OFF_SECONDS
-from hraftd.gateway.limits import Limits
-from hraftd.kv.codec import encode_command
-from hraftd.kv.commands import Set, Timestamped
+from hraftd.node.gateway.availability import CUT_OFF_SECONDS
+from hraftd.node.gateway.limits import Limits
+from hraftd.node.kv.codec import encode_command
+from hraftd.node.kv.commands import Set, Timestamped
+from hraftd.node.web.watching.watcher import ALIVE_SECONDS, STALLED_TIMES
 from hraftd.raft.configuration import Configuration
-from hraftd.web.watching.watcher import ALIVE_SECONDS, STALLED_TIMES
 from tests.tools.site_cluster import SiteCluster
 from tests.tools.sites import build_site
 from tests.tools.timers import assert_quiet

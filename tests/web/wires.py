@@ -8,9 +8,9 @@ from twisted.logger import globalLogPublisher
 from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
 
-from hraftd.gateway.limits import Limits
 from hraftd.interfaces import Applied
-from hraftd.kv.store import KeyValueStore
+from hraftd.node.gateway.limits import Limits
+from hraftd.node.kv.store import KeyValueStore
 from tests.tools.sites import build_gateway, build_site
 from tests.web import Answer, ScriptedServer, connect, received
 

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
-    from hraftd.gateway.status import NodeStatus
+    from hraftd.node.status import NodeStatus
 
 
 def missed_steps(secure: str | None, statuses: Sequence[NodeStatus]) -> Iterator[str]:

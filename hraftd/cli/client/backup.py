@@ -19,7 +19,7 @@ from hraftd.cli.client.survey import are_unrelated
 from hraftd.cli.exit_codes import DONE, FAILED, USAGE, CommandError
 from hraftd.cli.output import count_keys, writing
 from hraftd.common.paths import exists, is_dir, is_file
-from hraftd.gateway.backups.backup_file import (
+from hraftd.node.gateway.backups.backup_file import (
     BEGINNING_BYTES,
     BackupDamaged,
     BackupReader,

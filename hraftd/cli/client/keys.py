@@ -14,7 +14,7 @@ from hraftd.cli.output import count_keys
 from hraftd.cli.prefixes import complete_prefix
 from hraftd.client import Unavailable
 from hraftd.common.printable import printable
-from hraftd.gateway.limits import Limits
+from hraftd.node.gateway.limits import Limits
 
 if TYPE_CHECKING:
     from argparse import Namespace

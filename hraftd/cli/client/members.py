@@ -11,7 +11,7 @@ from hraftd.cli.client.survey import Survey, are_unrelated, endpoint_addresses
 from hraftd.cli.exit_codes import DONE, FAILED, UNAVAILABLE, CommandError
 from hraftd.cli.output import count_keys
 from hraftd.common.spelling import EITHER
-from hraftd.gateway.status import ListedCluster, ListedMember, NodeStatus
+from hraftd.node.status import ListedCluster, ListedMember, NodeStatus
 from hraftd.server.advice import advise, advise_client, back_up_first
 from hraftd.server.identity.comparison import LogRanking
 from hraftd.server.identity.other_clusters import is_another

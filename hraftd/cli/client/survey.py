@@ -19,7 +19,7 @@ from hraftd.client import HraftdError, NotAuthenticated, Refused, Unavailable
 from hraftd.client.responses import NOT_HRAFTD
 from hraftd.client.transport.transport_errors import is_authority_untrusted
 from hraftd.common.addresses import split_https
-from hraftd.gateway.status import NodeStatus, is_status
+from hraftd.node.status import NodeStatus, is_status
 from hraftd.server.identity.cluster_ids import ClusterId
 from hraftd.server.identity.other_clusters import OtherCluster, find_other_clusters
 

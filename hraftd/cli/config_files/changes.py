@@ -16,8 +16,8 @@ from hraftd.cli.config_files.stored import is_setting, read_keys
 from hraftd.cli.config_files.tree import InvalidFile, quoted
 from hraftd.client import Absent, ChangedAt, Delete, Set
 from hraftd.client.transactions import as_body
-from hraftd.gateway.limits import Limits
-from hraftd.kv.locks import looks_like_lock
+from hraftd.node.gateway.limits import Limits
+from hraftd.node.kv.locks import looks_like_lock
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping

@@ -22,7 +22,7 @@ from hraftd.cli.exit_codes import (
 )
 from hraftd.cli.unix import fatal_ctrl_c
 from hraftd.client import Refused
-from hraftd.gateway.limits import Limits
+from hraftd.node.gateway.limits import Limits
 
 if TYPE_CHECKING:
     from argparse import Namespace

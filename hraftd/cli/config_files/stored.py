@@ -7,7 +7,7 @@ from bisect import bisect_right
 from itertools import takewhile
 from typing import TYPE_CHECKING
 
-from hraftd.kv.locks import LIMIT_VALUE
+from hraftd.node.kv.locks import LIMIT_VALUE
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

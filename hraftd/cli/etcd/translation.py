@@ -23,7 +23,7 @@ from hraftd.common.addresses import (
 )
 from hraftd.common.environment import SECURE
 from hraftd.common.spelling import ETCD
-from hraftd.node.etcd.data_directory import has_data
+from hraftd.node.etcd_startup.data_directory import has_data
 from hraftd.node.options.conversion import parse_path
 from hraftd.node.settings import EtcdSettings, Port
 from hraftd.raft.configuration import (

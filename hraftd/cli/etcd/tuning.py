@@ -10,7 +10,7 @@ from twisted.logger import Logger
 
 from hraftd.cli.etcd.flags import FlagError
 from hraftd.common.parsing import parse_duration
-from hraftd.gateway.limits import Limits
+from hraftd.node.gateway.limits import Limits
 from hraftd.node.options.conversion import LEAST_QUOTA_BYTES, MAX_ELECTION_SECONDS
 from hraftd.node.resources.memory import memory_limit
 from hraftd.node.resources.quota_limit import largest_quota

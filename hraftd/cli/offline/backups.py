@@ -21,8 +21,8 @@ from hraftd.cli.client.backup import HEADER_BYTES, check_header
 from hraftd.cli.exit_codes import DONE, FAILED, USAGE, CommandError
 from hraftd.cli.output import count_keys
 from hraftd.client import Item, Page, VersionedValue
-from hraftd.gateway.backups.backup_file import BackupDamaged, BackupReader
-from hraftd.gateway.backups.contents import StoredKey, StoredTTL, read_contents
+from hraftd.node.gateway.backups.backup_file import BackupDamaged, BackupReader
+from hraftd.node.gateway.backups.contents import StoredKey, StoredTTL, read_contents
 
 if TYPE_CHECKING:
     from argparse import Namespace

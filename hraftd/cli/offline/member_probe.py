@@ -17,9 +17,9 @@ from hraftd.client.transport.auth import certificate_options
 from hraftd.common.addresses import parse_address
 from hraftd.common.environment import SECURE, client_variables
 from hraftd.common.spelling import EITHER
-from hraftd.gateway.status import NodeStatus
 from hraftd.node.recovery import CannotRecover
 from hraftd.node.recovery_source import RunningMember
+from hraftd.node.status import NodeStatus
 from hraftd.security.access import for_administrator
 
 if TYPE_CHECKING:

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 from hraftd.cli.exit_codes import DONE, FAILED, CommandError
 from hraftd.interfaces import StorageError
 from hraftd.node.recovery import CannotRecover, stopped_node
-from hraftd.web.access.etcd_users import UserDirectory
+from hraftd.node.web.access.etcd_users import UserDirectory
 
 if TYPE_CHECKING:
     from argparse import Namespace

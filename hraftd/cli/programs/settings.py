@@ -15,8 +15,8 @@ from hraftd.cli.prefixes import complete_prefix
 from hraftd.cli.programs.debounce import Debouncer
 from hraftd.client import Unavailable
 from hraftd.common.timeouts import with_timeout
-from hraftd.kv.locks import LIMIT_VALUE, is_certainly_lock, looks_like_lock
-from hraftd.kv.records import INDEX_BYTES
+from hraftd.node.kv.locks import LIMIT_VALUE, is_certainly_lock, looks_like_lock
+from hraftd.node.kv.records import INDEX_BYTES
 
 if TYPE_CHECKING:
     from argparse import Namespace

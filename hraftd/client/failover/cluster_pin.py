@@ -2,7 +2,8 @@
 Keeps a client with one cluster, even if its addresses lead to several.
 
 The first cluster that serves a request is *pinned*. Every later request names it, and a
-node of any other cluster refuses that request (:mod:`hraftd.web.access.cluster_check`).
+node of any other cluster refuses that request
+(:mod:`hraftd.node.web.access.cluster_check`).
 
 An outage never moves the pin, because a second cluster has other keys and other locks.
 It moves only to a *successor*: a recovery of the pinned cluster, or a cluster that has

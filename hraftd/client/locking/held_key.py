@@ -32,8 +32,8 @@ from hraftd.client.errors import (
 )
 from hraftd.client.locking.acquisition import PAUSE, Acquisition
 from hraftd.client.locking.diagnosis import overwrite_problem
-from hraftd.client.locking.keepalive import Removal
 from hraftd.client.locking.lock_queue import QueueEntry
+from hraftd.client.locking.removal import Removal
 from hraftd.client.log import log_loss
 from hraftd.client.responses import VersionedValue
 from hraftd.client.transactions import HasValue, Set

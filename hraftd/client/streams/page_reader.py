@@ -2,8 +2,9 @@
 Reads the pages of a listing, all from the state that its first page shows.
 
 Each later page names the index of the first, and any node that still knows that state
-serves it (:mod:`hraftd.kv.listings`). Nodes up to 1.4.0 serve only their current state.
-Such a page is accepted if a watch shows that the remaining keys have not changed.
+serves it (:mod:`hraftd.node.kv.listings`). Nodes up to 1.4.0 serve only their current
+state. Such a page is accepted if a watch shows that the remaining keys have not
+changed.
 """
 
 from __future__ import annotations

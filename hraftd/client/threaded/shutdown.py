@@ -24,7 +24,7 @@ from hraftd.client.errors import Closed
 from hraftd.client.threaded.background import background
 
 if TYPE_CHECKING:
-    from hraftd.client.locking.keepalive import Removal
+    from hraftd.client.locking.removal import Removal
 
 #: Seconds for which the removals may delay the program's exit.
 _TIMEOUT = 1.5

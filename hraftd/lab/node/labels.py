@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, assert_never
 
-from hraftd.kv.codec import decode_command
-from hraftd.kv.commands import Batch, Idempotent, Set, Timestamped, Transaction
+from hraftd.node.kv.codec import decode_command
+from hraftd.node.kv.commands import Batch, Idempotent, Set, Timestamped, Transaction
 from hraftd.raft.leader import Leader
 from hraftd.raft.messages import (
     AppendEntries,
@@ -25,7 +25,7 @@ from hraftd.server.monitoring.status import role_of
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from hraftd.kv.commands import Command
+    from hraftd.node.kv.commands import Command
     from hraftd.raft.consensus import ConsensusModule
     from hraftd.raft.messages import Entry, Request, Response
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Literal
 
 if TYPE_CHECKING:
-    from hraftd.gateway.status import NodeStatus
+    from hraftd.node.status import NodeStatus
     from hraftd.raft.configuration import Server
 
 #: Nodes with etcd's flags use the Raft port, since the other may be closed to them.

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
     from twisted.internet.interfaces import IReactorTime
 
-    from hraftd.gateway.status import NodeStatus
+    from hraftd.node.status import NodeStatus
     from hraftd.node.survey import NotJoined, Survey
     from hraftd.raft.configuration import Server
     from hraftd.server.raft_server import RaftServer

@@ -16,7 +16,7 @@ from hraftd.node.listening import CannotStart
 from hraftd.node.logs.log_files import UnseekableFile
 from hraftd.node.logs.log_lines import FileOutput
 from hraftd.node.logs.log_writer import LogLine, LogWriter
-from hraftd.web.access.audit import AuditLog
+from hraftd.node.web.access.audit import AuditLog
 
 if TYPE_CHECKING:
     from pathlib import Path

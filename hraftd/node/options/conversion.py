@@ -34,11 +34,13 @@ from hraftd.common.parsing import (
     parse_whole_number,
 )
 from hraftd.common.spelling import NATIVE
-from hraftd.gateway.forwarding import OnFollower
-from hraftd.gateway.limits import Limits
-from hraftd.gateway.reads import ReadLevel
+from hraftd.node.gateway.forwarding import OnFollower
+from hraftd.node.gateway.limits import Limits
+from hraftd.node.gateway.reads import ReadLevel
 from hraftd.node.options.declarations import errors_for
 from hraftd.node.settings import Settings
+from hraftd.node.web.access.origin_checks import parse_origin
+from hraftd.node.web.connections.proxies import parse_proxy
 from hraftd.raft.configuration import Server, Suffrage, check_server_id
 from hraftd.raft.ready import Timing
 from hraftd.server.leadership.leases import LEASE_TICKS, LeasePolicy
@@ -46,8 +48,6 @@ from hraftd.server.membership.voter_management import SHORTEST_SILENCE, VotePoli
 from hraftd.server.snapshots.lifecycle import SnapshotPolicy
 from hraftd.server.timers import TICK
 from hraftd.storage.database_file import FILE_NAME
-from hraftd.web.access.origin_checks import parse_origin
-from hraftd.web.connections.proxies import parse_proxy
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

@@ -1,11 +1,11 @@
 """
 Chooses a node's quota, and decides when it comes into force.
 
-:mod:`hraftd.gateway.writes.quota` enforces the quota. A default quota must not stop a
-cluster that grew beyond it with a release that had none. So a node enforces its default
-only once it has caught up and found the data within it, or if it has joined a cluster
-in which another member enforces a quota. An empty file in the data directory records
-that moment for later starts.
+:mod:`hraftd.node.gateway.writes.quota` enforces the quota. A default quota must not
+stop a cluster that grew beyond it with a release that had none. So a node enforces its
+default only once it has caught up and found the data within it, or if it has joined a
+cluster in which another member enforces a quota. An empty file in the data directory
+records that moment for later starts.
 
 Releases before 1.0.0 counted one byte for each character of a key, which is too little
 unless the key is ASCII. In the same way, an upgraded node keeps counting like that, and
@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING
 from hraftd.common.markers import MarkerFile
 
 if TYPE_CHECKING:
-    from hraftd.kv.store import KeyValueStore
+    from hraftd.node.kv.store import KeyValueStore
     from hraftd.node.resources.memory import MemoryLimit
     from hraftd.node.settings import Settings
     from hraftd.server.raft_server import RaftServer

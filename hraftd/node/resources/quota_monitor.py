@@ -23,10 +23,10 @@ if TYPE_CHECKING:
 
     from twisted.internet.interfaces import IReactorTime
 
-    from hraftd.gateway.status import NodeStatus
-    from hraftd.gateway.writes.quota import Quota
-    from hraftd.kv.store import KeyValueStore
+    from hraftd.node.gateway.writes.quota import Quota
+    from hraftd.node.kv.store import KeyValueStore
     from hraftd.node.resources.memory import MemoryLimit
+    from hraftd.node.status import NodeStatus
     from hraftd.server.raft_server import RaftServer
 
 _log = Logger()

@@ -29,8 +29,8 @@ from __future__ import annotations
 import msgspec
 from msgspec.msgpack import Decoder, encode
 
-from hraftd.kv.codec import decode_command
-from hraftd.kv.commands import JournalEntry
+from hraftd.node.kv.codec import decode_command
+from hraftd.node.kv.commands import JournalEntry
 from hraftd.replicated.checkpoints.inlining import Recipe  # noqa: TC001
 from hraftd.replicated.upgrades.edits import Report  # noqa: TC001
 from hraftd.replicated.upgrades.manifests import manifest_in

@@ -40,7 +40,7 @@ from hraftd.replicated.upgrades.schemas import lost_fields
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Iterator
 
-    from hraftd.kv.store import KeyValueStore
+    from hraftd.node.kv.store import KeyValueStore
     from hraftd.replicated.classes import Application
     from hraftd.replicated.journal.versions import Versions
 

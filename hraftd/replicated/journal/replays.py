@@ -38,7 +38,7 @@ from hraftd.replicated.upgrades.manifests import manifest_in
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterator
 
-    from hraftd.kv.journal import Journal
+    from hraftd.node.kv.journal import Journal
     from hraftd.replicated.classes import Application
     from hraftd.replicated.journal.batches import Batch, Ledger
     from hraftd.replicated.journal.versions import Versions

@@ -25,8 +25,8 @@ from hraftd.replicated.upgrades.edits import Incompatible
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-    from hraftd.kv.journal import Journal
-    from hraftd.kv.store import KeyValueStore
+    from hraftd.node.kv.journal import Journal
+    from hraftd.node.kv.store import KeyValueStore
     from hraftd.replicated.checkpoints.checksum_reports import ChecksumReports
     from hraftd.replicated.classes import Application, Command, Outcome
     from hraftd.replicated.journal.batches import Batch, Ledger

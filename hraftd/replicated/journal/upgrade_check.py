@@ -18,9 +18,9 @@ from attrs import frozen
 
 from hraftd.common.paths import is_dir
 from hraftd.common.tuning import DEFAULT_TUNING
-from hraftd.gateway.backups.backup_file import BackupReader
 from hraftd.interfaces import StorageError
-from hraftd.kv.store import KeyValueStore
+from hraftd.node.gateway.backups.backup_file import BackupReader
+from hraftd.node.kv.store import KeyValueStore
 from hraftd.node.recovery import CannotRecover, stopped_node
 from hraftd.raft.configuration import Configuration
 from hraftd.replicated.checkpoints.checksum_reports import ChecksumReports
@@ -37,7 +37,7 @@ from hraftd.storage.copies import copy_database
 if TYPE_CHECKING:
     from os import PathLike
 
-    from hraftd.kv.journal import Journal
+    from hraftd.node.kv.journal import Journal
 
 
 #: How much of a backup is read at a time.

@@ -10,13 +10,13 @@ from twisted.python.failure import Failure
 
 from hraftd.client.errors import Closed, Failed
 from hraftd.client.failover.retry import REPEATED_FOR
+from hraftd.common.overload.time_slicer import TimeSlicer
 from hraftd.common.parsing import quote_briefly
 from hraftd.common.tracebacks import without_traceback
-from hraftd.gateway import availability
-from hraftd.gateway.availability import Need
-from hraftd.gateway.forwarding import OnFollower
-from hraftd.gateway.pending import Pending
-from hraftd.overload.time_slicer import TimeSlicer
+from hraftd.node.gateway import availability
+from hraftd.node.gateway.availability import Need
+from hraftd.node.gateway.forwarding import OnFollower
+from hraftd.node.gateway.pending import Pending
 from hraftd.raft.errors import NotLeader
 from hraftd.replicated.code.guards import read_only
 from hraftd.replicated.journal.outcomes import RESULT, encode_outcome
@@ -44,7 +44,7 @@ _NO_RESULT = "the call has run, but this member no longer has its result"
 
 
 class MemberCallee:
-    """A member's :class:`hraftd.gateway.application.Callee`."""
+    """A member's :class:`hraftd.node.gateway.application.Callee`."""
 
     def __init__(
         self,

@@ -28,7 +28,7 @@ from hraftd.client import Client, aio, blocking
 from hraftd.client.failover.retry import Call
 from hraftd.client.messages.request import Request, RequestKind
 from hraftd.client.responses import InvalidResponse, read
-from hraftd.kv.commands import MAX_IDEMPOTENCY_KEY_LENGTH, is_idempotency_key
+from hraftd.node.kv.commands import MAX_IDEMPOTENCY_KEY_LENGTH, is_idempotency_key
 from hraftd.replicated.classes import Application
 from hraftd.replicated.code.guards import unguarded
 from hraftd.replicated.exceptions import Raised, rebuild_exception

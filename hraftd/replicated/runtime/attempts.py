@@ -2,7 +2,7 @@
 Lets an attempt of a remote call run once or refuses it, however late it arrives.
 
 The rule and the meaning of ``since`` are those of
-:mod:`hraftd.gateway.writes.attempts`. The leader's check differs: it cannot take a
+:mod:`hraftd.node.gateway.writes.attempts`. The leader's check differs: it cannot take a
 retry out of a member's batch, but the keys of remote calls are forgotten by number
 alone. So it counts the calls that will be recorded first, and refuses the batch if they
 could push out a key that is newer than ``since``.
@@ -17,16 +17,16 @@ from attrs import define, field
 
 from hraftd.common.tuning import DEFAULT_TUNING
 from hraftd.errors import Overloaded
-from hraftd.gateway.writes.attempts import DELAYED
-from hraftd.kv.codec import decode_command
-from hraftd.kv.commands import JournalEntry
+from hraftd.node.gateway.writes.attempts import DELAYED
+from hraftd.node.kv.codec import decode_command
+from hraftd.node.kv.commands import JournalEntry
 from hraftd.replicated.journal.batches import decode_batch
 from hraftd.replicated.journal.remote_calls import TAG_BYTES
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from hraftd.gateway.client_requests import Gateway
+    from hraftd.node.gateway.gateway import Gateway
     from hraftd.replicated.journal.replica import Replica
     from hraftd.server.requests.refusals import Refusal
 

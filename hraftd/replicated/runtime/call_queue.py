@@ -4,8 +4,8 @@ The calls that wait for a member's next batch, and admission control for remote 
 A batch cannot be dropped or overtaken, so it is limited to what runs in a short time.
 Calls normally go oldest first. But if remote callers give up behind a backlog, the
 oldest of the others are about to give up too. So for each caller that has left, the
-newest remote call goes first (adaptive LIFO; see :mod:`hraftd.overload`). The program's
-own calls always keep their order, and may then take half of each batch.
+newest remote call goes first (adaptive LIFO; see :mod:`hraftd.common.overload`). The
+program's own calls always keep their order, and may then take half of each batch.
 """
 
 from __future__ import annotations
@@ -18,12 +18,12 @@ from typing import TYPE_CHECKING, Any
 
 from attrs import define, field
 
-from hraftd.overload.concurrency_limit import TARGET_SECONDS
+from hraftd.common.overload.concurrency_limit import TARGET_SECONDS
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-    from hraftd.overload.load_shedder import LoadShedder
+    from hraftd.common.overload.load_shedder import LoadShedder
     from hraftd.replicated.classes import Invocation
 
 #: A batch may run this many times as long as it takes to commit. The member idles while

@@ -48,12 +48,12 @@ _LATE_IMPORTS = (
     "hraftd.client.transport.agents",
     "hraftd.node.survey",
     "hraftd.node.secure_agent",
-    "hraftd.web.access.etcd_users",
-    "hraftd.web.access.permissions",
-    "hraftd.web.connections.request",
-    "hraftd.web.context",
-    "hraftd.web.monitoring.metrics",
-    "hraftd.web.root",
+    "hraftd.node.web.access.etcd_users",
+    "hraftd.node.web.access.permissions",
+    "hraftd.node.web.connections.request",
+    "hraftd.node.web.context",
+    "hraftd.node.web.monitoring.metrics",
+    "hraftd.node.web.root",
 )
 
 _creating = Lock()

@@ -1,5 +1,5 @@
 """
-A server's counters and timings, which :mod:`hraftd.web.monitoring.metrics` exports.
+A server's counters and timings, which :mod:`.web.monitoring.metrics` exports.
 
 They are plain numbers that only grow and are cheap to update. Only the reactor thread
 changes them, so there are no locks.

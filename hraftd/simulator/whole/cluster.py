@@ -28,8 +28,8 @@ if TYPE_CHECKING:
     from hraftd.simulator.whole.machines import NodeOptions
     from hraftd.simulator.whole.system.network import Network
     from hraftd.simulator.whole.system.program import Program
-    from hraftd.testbed.clock import World
-    from hraftd.testbed.trace import Transcript
+    from hraftd.testing.testbed.clock import World
+    from hraftd.testing.testbed.trace import Transcript
 
 
 @define(eq=False)

@@ -14,9 +14,9 @@ from attrs import define, evolve, field, frozen
 
 from hraftd.cli.etcd.translation import EtcdOptions
 from hraftd.cli.node.options import Options
-from hraftd.kv.codec import kind_of
-from hraftd.kv.commands import BackupChunk
-from hraftd.kv.store import KeyValueStore
+from hraftd.node.kv.codec import kind_of
+from hraftd.node.kv.commands import BackupChunk
+from hraftd.node.kv.store import KeyValueStore
 from hraftd.node.listening import CannotStart
 from hraftd.node.node import Node
 from hraftd.node.resources.memory import MemoryLimit
@@ -64,7 +64,7 @@ if TYPE_CHECKING:
     from hraftd.simulator.whole.system.network import Network
     from hraftd.simulator.whole.system.program import Program
     from hraftd.simulator.whole.system.volume import Volume
-    from hraftd.testbed.trace import Transcript
+    from hraftd.testing.testbed.trace import Transcript
 
 HTTP_PORT = 11000
 RAFT_PORT = 12000

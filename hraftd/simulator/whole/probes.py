@@ -17,10 +17,10 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Sequence
 
     from hraftd.common.tuning import Tuning
-    from hraftd.kv.store import KeyValueStore
+    from hraftd.node.kv.store import KeyValueStore
     from hraftd.node.node import Node
     from hraftd.raft.messages import Entry
-    from hraftd.testbed.trace import Transcript
+    from hraftd.testing.testbed.trace import Transcript
 
 
 def before(target: object, method: str, probe: Callable[..., object]) -> None:

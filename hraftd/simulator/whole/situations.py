@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from hraftd.testbed.trace import Transcript
+    from hraftd.testing.testbed.trace import Transcript
 
 #: A run of this many schedules with the default options must have every situation.
 LONG_RUN = 1000

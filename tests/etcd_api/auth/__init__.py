@@ -10,7 +10,7 @@ from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 
 from hraftd.common.tuning import DEFAULT_TUNING
-from hraftd.web.context import Urls
+from hraftd.node.web.context import Urls
 from tests.etcd_api import b64
 from tests.tools.sites import build_site
 from tests.web import OneNode, received

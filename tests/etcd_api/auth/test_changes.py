@@ -8,11 +8,11 @@ from unittest.mock import patch
 import pytest
 from twisted.internet.defer import Deferred
 
+from hraftd.common.overload import write_queue
 from hraftd.common.steps import run_in_steps
-from hraftd.etcd_api.auth.changes import _QUEUE_SECONDS
-from hraftd.etcd_api.execution import EtcdRequests
-from hraftd.overload import write_queue
-from hraftd.web.root import Root
+from hraftd.node.etcd_api.auth.changes import _QUEUE_SECONDS
+from hraftd.node.etcd_api.execution import EtcdRequests
+from hraftd.node.web.root import Root
 from tests.etcd_api import kv
 from tests.etcd_api.auth import EtcdNode
 from tests.web import received

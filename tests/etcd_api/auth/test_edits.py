@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from hraftd.etcd_api.auth.edits import MAX_NAME_BYTES
+from hraftd.node.etcd_api.auth.edits import MAX_NAME_BYTES
 from tests.etcd_api import b64
 from tests.etcd_api.auth import EtcdNode
 

@@ -12,20 +12,20 @@ from cryptography.hazmat.primitives.asymmetric import ed25519
 from cryptography.hazmat.primitives.serialization import Encoding
 from twisted.logger import capturedLogs, formatEvent
 
-from hraftd.gateway.backups.backup_file import BackupReader
-from hraftd.kv.accounts import MAX_BYTES, Account
-from hraftd.kv.commands import SetAccounts
-from hraftd.kv.snapshot import accounts_in
-from hraftd.security.passwords import MAX_COST, hash_password
-from hraftd.security.users import basic_authorization
-from hraftd.web.access import hashing_queue
-from hraftd.web.access.audit import AuditLog
-from hraftd.web.access.etcd_users import UserDirectory
-from hraftd.web.access.login_throttle import (
+from hraftd.node.gateway.backups.backup_file import BackupReader
+from hraftd.node.kv.accounts import MAX_BYTES, Account
+from hraftd.node.kv.commands import SetAccounts
+from hraftd.node.kv.snapshot import accounts_in
+from hraftd.node.web.access import hashing_queue
+from hraftd.node.web.access.audit import AuditLog
+from hraftd.node.web.access.etcd_users import UserDirectory
+from hraftd.node.web.access.login_throttle import (
     FIRST,
     LOGIN_INTERVAL_SECONDS,
     USERS_PER_ADDRESS,
 )
+from hraftd.security.passwords import MAX_COST, hash_password
+from hraftd.security.users import basic_authorization
 from tests.etcd_api import b64
 from tests.etcd_api.auth import SUFFIX, EtcdNode
 from tests.etcd_api.auth.backups import backup_of

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from hraftd.kv.accounts import Accounts
-from hraftd.kv.codec import encode_command
-from hraftd.kv.commands import SetAccounts
-from hraftd.kv.store import KeyValueStore
+from hraftd.node.kv.accounts import Accounts
+from hraftd.node.kv.codec import encode_command
+from hraftd.node.kv.commands import SetAccounts
+from hraftd.node.kv.store import KeyValueStore
 from tests.etcd_api import b64
 from tests.etcd_api.auth import EtcdNode
 from tests.etcd_api.auth.backups import ROOT, backup_of

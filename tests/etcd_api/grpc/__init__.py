@@ -1,5 +1,5 @@
 """
-Tests of :mod:`hraftd.etcd_api.grpc`, with a client on an in-memory connection.
+Tests of :mod:`hraftd.node.etcd_api.grpc`, with a client on an in-memory connection.
 
 The client has its own small codec, and names fields by number, so that the tests do not
 depend on the product's table of fields.

@@ -9,10 +9,10 @@ from random import Random
 import pytest
 
 from hraftd.common.steps import run_to_completion
-from hraftd.etcd_api import protocol
-from hraftd.etcd_api.grpc import messages
+from hraftd.node.etcd_api import protocol
+from hraftd.node.etcd_api.grpc import messages
+from hraftd.node.web.access.audit import AuditLog
 from hraftd.server.requests.refusals import Refusal
-from hraftd.web.access.audit import AuditLog
 from tests.etcd_api.grpc import Client, WithClient, framed, message, parse
 from tests.tools.grpc_codes import Code
 from tests.web import connect

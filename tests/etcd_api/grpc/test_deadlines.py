@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from hraftd.gateway.pending import Pending
+from hraftd.node.gateway.pending import Pending
 from tests.etcd_api.grpc import WithClient, message
 
 EXCEEDED = 4, "context deadline exceeded"

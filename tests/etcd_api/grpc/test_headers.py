@@ -7,8 +7,8 @@ from random import Random
 import hpack
 import pytest
 
-from hraftd.etcd_api.grpc import headers
-from hraftd.etcd_api.grpc.headers import Decoder
+from hraftd.node.etcd_api.grpc import headers
+from hraftd.node.etcd_api.grpc.headers import Decoder
 from tests.fuzz.http2 import check_blocks
 from tests.fuzz.mutation import mutated
 from tests.tools.seeds import SEED

@@ -14,8 +14,8 @@ from h2.connection import H2Connection
 from h2.exceptions import ProtocolError
 from h2.settings import SettingCodes
 
-from hraftd.etcd_api.grpc.headers import encode
-from hraftd.etcd_api.grpc.http2 import WINDOW_BYTES, Http2, Http2Error, Reason
+from hraftd.node.etcd_api.grpc.headers import encode
+from hraftd.node.etcd_api.grpc.http2 import WINDOW_BYTES, Http2, Http2Error, Reason
 from tests.etcd_api.grpc.frames import (
     DATA,
     END,

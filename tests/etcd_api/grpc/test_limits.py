@@ -7,9 +7,9 @@ from random import Random
 from h2.errors import ErrorCodes
 from h2.settings import SettingCodes
 
-from hraftd.etcd_api.grpc import connection, renewals, streams
-from hraftd.web.connections.backpressure import STALLED_TICKS, TICK_SECONDS
-from hraftd.web.site import TIMEOUT
+from hraftd.node.etcd_api.grpc import connection, renewals, streams
+from hraftd.node.web.connections.backpressure import STALLED_TICKS, TICK_SECONDS
+from hraftd.node.web.site import TIMEOUT
 from tests.etcd_api.grpc import Client, WithClient, framed, message
 from tests.tools.grpc_codes import Code
 from tests.web.secure import Directory

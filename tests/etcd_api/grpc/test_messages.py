@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from hraftd.etcd_api.grpc import messages
-from hraftd.etcd_api.protobuf import CLASSES
+from hraftd.node.etcd_api.grpc import messages
+from hraftd.node.etcd_api.protobuf import CLASSES
 from hraftd.server.requests.refusals import Refusal
 from tests.etcd_api.grpc import message
 

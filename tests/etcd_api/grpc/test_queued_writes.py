@@ -3,7 +3,7 @@
 import pytest
 from twisted.internet.defer import Deferred
 
-from hraftd.etcd_api.grpc import connection
+from hraftd.node.etcd_api.grpc import connection
 from tests.etcd_api.grpc import WithClient, framed, message
 
 pytestmark = pytest.mark.medium

@@ -3,7 +3,7 @@
 import pytest
 from hpack import Encoder
 
-from hraftd.web.connections.channel import BUFFER_BYTES, Channel
+from hraftd.node.web.connections.channel import BUFFER_BYTES, Channel
 from tests.etcd_api.grpc import framed, frames, message
 from tests.web.raw_clients import RawClient, Served
 
@@ -27,7 +27,9 @@ def put(stream_id, size):
 @pytest.mark.parametrize("tls", [False, True])
 def test_buffer_grows_only_while_the_connection_is_busy(monkeypatch, tls):
     sizes, data_received, most = [], Channel.dataReceived, 8 * BUFFER_BYTES
-    monkeypatch.setattr("hraftd.web.connections.channel._MAX_GRPC_BUFFER_BYTES", most)
+    monkeypatch.setattr(
+        "hraftd.node.web.connections.channel._MAX_GRPC_BUFFER_BYTES", most
+    )
 
     def probe(channel, data):
         data_received(channel, data)

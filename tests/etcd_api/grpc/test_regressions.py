@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from hraftd.etcd_api.grpc.connection import MAX_UNTRUSTED_STREAMS
+from hraftd.node.etcd_api.grpc.connection import MAX_UNTRUSTED_STREAMS
 from tests.etcd_api.grpc import Client, WithClient, framed, message
 from tests.tools.grpc_codes import Code
 

@@ -7,13 +7,13 @@ from random import Random
 import pytest
 from attrs import evolve
 
-from hraftd.etcd_api import grants as granting
-from hraftd.etcd_api.execution import TRY_SECONDS, EtcdRequests
-from hraftd.etcd_api.grants import GRANTS_PER_SECOND, MAX_THROTTLED_GRANTS
-from hraftd.etcd_api.renewals import LATE_SECONDS
-from hraftd.gateway.expiry import Expiry
-from hraftd.gateway.pending import Pending
-from hraftd.kv.commands import ETCD_BATCH_VERSION
+from hraftd.node.etcd_api import grants as granting
+from hraftd.node.etcd_api.execution import TRY_SECONDS, EtcdRequests
+from hraftd.node.etcd_api.grants import GRANTS_PER_SECOND, MAX_THROTTLED_GRANTS
+from hraftd.node.etcd_api.renewals import LATE_SECONDS
+from hraftd.node.gateway.expiry import Expiry
+from hraftd.node.gateway.pending import Pending
+from hraftd.node.kv.commands import ETCD_BATCH_VERSION
 from hraftd.security.users import basic_authorization
 from tests.etcd_api.grpc import Client, WithClient, framed, message
 from tests.tools.grpc_codes import Code

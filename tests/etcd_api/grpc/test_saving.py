@@ -9,14 +9,14 @@ from itertools import count
 
 import pytest
 
-from hraftd.etcd_api.snapshots.bbolt import Reader
-from hraftd.etcd_api.snapshots.saving import SnapshotFile
-from hraftd.kv.codec import encode_command
-from hraftd.kv.commands import Delete, JournalEntry, Set
-from hraftd.kv.store import KeyValueStore
+from hraftd.node.etcd_api.snapshots.bbolt import Reader
+from hraftd.node.etcd_api.snapshots.saving import SnapshotFile
+from hraftd.node.kv.codec import encode_command
+from hraftd.node.kv.commands import Delete, JournalEntry, Set
+from hraftd.node.kv.store import KeyValueStore
+from hraftd.node.web.access.audit import AuditLog
+from hraftd.node.web.routes.backups import STALLED_SECONDS
 from hraftd.security.users import basic_authorization
-from hraftd.web.access.audit import AuditLog
-from hraftd.web.routes.backups import STALLED_SECONDS
 from tests.etcd_api.etcd_files import position
 from tests.etcd_api.grpc import Call, Client, WithClient, message, parse
 from tests.tools.grpc_codes import Code

@@ -22,14 +22,14 @@ ROOT = Path(__file__).parents[3]
 
 #: The code that keeps the guarantees, within the package.
 SUBJECTS = (
-    *("raft", "kv", "server", "storage", "gateway"),
-    *("web/access", "etcd_api/auth", "etcd_api/rights.py", "security/rights.py"),
+    *("raft", "server", "storage", "node/kv", "node/gateway", "node/web/access"),
+    *("node/etcd_api/auth", "node/etcd_api/rights.py", "security/rights.py"),
     *("security/key_ranges.py", "security/tokens.py"),
     *("client/locks.py", "client/exclusive.py", "client/locking", "client/failover"),
 )
 
 #: The parts of the package that only test the product.
-_TOOLS = "hraftd/simulator/", "hraftd/testbed/"
+_TOOLS = "hraftd/simulator/", "hraftd/testing/testbed/"
 
 #: The global function that mutated code calls to learn whether a mutation is active.
 SWITCH = "__is_mutated__"

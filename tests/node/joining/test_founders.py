@@ -15,8 +15,8 @@ from twisted.logger import capturedLogs, formatEvent
 from hraftd.cli.etcd.flags import FlagError
 from hraftd.cli.etcd.translation import EtcdOptions
 from hraftd.client import Client, HraftdError
-from hraftd.gateway.etcd.roster import numeric_id
-from hraftd.gateway.forwarding import OnFollower
+from hraftd.node.gateway.etcd.roster import numeric_id
+from hraftd.node.gateway.forwarding import OnFollower
 from hraftd.raft.configuration import Suffrage
 from hraftd.server.requests.refusals import Refusal
 from tests.tools.virtual_cluster import PATIENCE, VirtualCluster, cluster, host_of

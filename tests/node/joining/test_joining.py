@@ -21,13 +21,14 @@ from twisted.web.resource import Resource
 from twisted.web.server import NOT_DONE_YET, Site
 
 from hraftd.errors import LeadershipLost, Stopped, UnreachableServer
-from hraftd.gateway.forwarding import OnFollower
-from hraftd.kv.store import KeyValueStore
 from hraftd.node import survey as survey_module
+from hraftd.node.gateway.forwarding import OnFollower
 from hraftd.node.joining import joiner as joiner_module
 from hraftd.node.joining.attempts import JOIN_TIMEOUT, is_on_another_machine
 from hraftd.node.joining.joiner import FOUNDER_TIMEOUT, LONGEST_PAUSE, Joiner
+from hraftd.node.kv.store import KeyValueStore
 from hraftd.node.survey import STATUS_TIMEOUT, Survey, resolve_targets
+from hraftd.node.web.site import HttpSite
 from hraftd.raft.configuration import (
     Configuration,
     MembershipConflict,
@@ -36,7 +37,6 @@ from hraftd.raft.configuration import (
 )
 from hraftd.raft.errors import ChangeInProgress, NotLeader, TransferInProgress
 from hraftd.server.identity.bootstrap import GRACE_SECONDS, LISTEN_SECONDS, node_of
-from hraftd.web.site import HttpSite
 from tests.node.joining.strangers import Fixed, SilentAgent
 from tests.tools.network import Network
 from tests.tools.reactors import SynchronousReactor

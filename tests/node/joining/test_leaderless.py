@@ -14,7 +14,6 @@ from twisted.trial.unittest import SynchronousTestCase
 from twisted.web.server import Site
 
 from hraftd.common.spelling import NATIVE
-from hraftd.gateway.status import NodeStatus
 from hraftd.node import diagnosis
 from hraftd.node.diagnosis import OwnState, diagnose
 from hraftd.node.joining.leaderless import (
@@ -22,6 +21,7 @@ from hraftd.node.joining.leaderless import (
     QUERY_SECONDS,
     LeaderlessDiagnosis,
 )
+from hraftd.node.status import NodeStatus
 from hraftd.raft.configuration import Configuration
 from hraftd.server.advice import advise
 from hraftd.server.identity.lineage import LogSummary

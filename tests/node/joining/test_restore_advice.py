@@ -11,10 +11,10 @@ import pytest
 from msgspec.structs import replace
 
 from hraftd.common.spelling import NATIVE
-from hraftd.gateway.status import ListedMember, NodeAddress, NodeStatus
 from hraftd.node.diagnosis import OwnState, diagnose
 from hraftd.node.recovery import CannotRecover, stopped_node
 from hraftd.node.recovery_source import RunningMember, check_newest
+from hraftd.node.status import ListedMember, NodeAddress, NodeStatus
 from hraftd.raft.configuration import Configuration
 from hraftd.raft.messages import Position
 from hraftd.server.advice import advise

@@ -6,7 +6,7 @@ import pytest
 from attrs import evolve
 
 from hraftd.common.tuning import DEFAULT_TUNING
-from hraftd.gateway.limits import Limits
+from hraftd.node.gateway.limits import Limits
 from hraftd.node.node import Node
 from hraftd.node.resources.budgets import fit_to_memory
 from hraftd.node.resources.memory import MemoryLimit

@@ -9,10 +9,10 @@ import pytest
 from attrs import evolve
 from twisted.internet.task import Clock
 
-from hraftd.gateway.status import NodeAddress, NodeStatus
 from hraftd.node.resources.memory import MemoryLimit, memory_limit
 from hraftd.node.resources.quota_limit import QuotaLimit, default_quota
 from hraftd.node.resources.quota_monitor import QuotaMonitor
+from hraftd.node.status import NodeAddress, NodeStatus
 from tests.node.startup import SETTINGS, events
 
 __all__ = ["events"]

@@ -19,7 +19,7 @@ from hraftd.simulator.whole.checks.promises import Promise
 
 if TYPE_CHECKING:
     from hraftd.simulator.whole.checks.promises import Verdict
-    from hraftd.testbed.clock import World
+    from hraftd.testing.testbed.clock import World
 
 #: Seconds that the cluster has to settle after a change, by electing a leader and
 #: reconnecting.

@@ -13,29 +13,34 @@ from typing import TYPE_CHECKING
 
 from attrs import define, evolve, field, frozen
 
-from hraftd.gateway.reads import ReadLevel
 from hraftd.interfaces import Applied
-from hraftd.kv.commands import (
+from hraftd.node.gateway.reads import ReadLevel
+from hraftd.node.kv.commands import (
     DeletePrefix,
     Transaction,
 )
-from hraftd.kv.records import Versioned
+from hraftd.node.kv.records import Versioned
 from hraftd.raft.invariants import InvariantViolated
 from hraftd.server.requests.refusals import Refusal, invalid
 from hraftd.simulator.whole.checks.promises import Promise
 from hraftd.simulator.whole.checks.timeline import TRACKED, Cause, Timeline
 from hraftd.simulator.whole.checks.transitions import check_clock, check_transition
-from hraftd.testbed.checks.linearizability import Listed, Operation, Read, check_order
-from hraftd.testbed.checks.model import Model
+from hraftd.testing.testbed.checks.linearizability import (
+    Listed,
+    Operation,
+    Read,
+    check_order,
+)
+from hraftd.testing.testbed.checks.model import Model
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-    from hraftd.kv.commands import Write
+    from hraftd.node.kv.commands import Write
     from hraftd.simulator.whole.checks.promises import Verdict
     from hraftd.simulator.whole.checks.states import State
     from hraftd.simulator.whole.checks.timeline import Step
-    from hraftd.testbed.clock import World
+    from hraftd.testing.testbed.clock import World
 
 #: Lua programs, such as APISIX, keep only 14 digits of an index.
 _INDEX_LIMIT = 10**14

@@ -16,8 +16,8 @@ from attrs import define
 from hraftd.raft.invariants import InvariantViolated
 
 if TYPE_CHECKING:
-    from hraftd.testbed.clock import World
-    from hraftd.testbed.trace import Transcript
+    from hraftd.testing.testbed.clock import World
+    from hraftd.testing.testbed.trace import Transcript
 
 
 class Promise(Enum):

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 from attrs import frozen
 
-from hraftd.kv.commands import Expire, Set, SetKeepingTTL, Transaction
+from hraftd.node.kv.commands import Expire, Set, SetKeepingTTL, Transaction
 from hraftd.simulator.whole.checks.promises import Promise
 
 if TYPE_CHECKING:

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 from attrs import evolve
 
 from hraftd.common.paths import is_dir
-from hraftd.kv.store import KeyValueStore
+from hraftd.node.kv.store import KeyValueStore
 from hraftd.simulator.whole.checks.promises import Promise
 from hraftd.simulator.whole.checks.snapshots import load
 from hraftd.simulator.whole.checks.states import State

@@ -6,8 +6,8 @@ from typing import TYPE_CHECKING, Any
 
 from attrs import evolve
 
-from hraftd.encoding.values import decode_value
-from hraftd.kv.records import Versioned
+from hraftd.common.encoding.values import decode_value
+from hraftd.node.kv.records import Versioned
 from hraftd.simulator.whole.checks.promises import Promise
 from hraftd.simulator.whole.checks.states import (
     LEASES,

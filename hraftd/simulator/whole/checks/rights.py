@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from hraftd.simulator.whole.checks.promises import Verdict
-    from hraftd.testbed.clock import World
+    from hraftd.testing.testbed.clock import World
 
 #: The access that only root has, such as making a backup.
 ADMIN = "admin", ""

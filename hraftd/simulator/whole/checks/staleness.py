@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 from attrs import frozen
 
-from hraftd.gateway.reads import ReadLevel
+from hraftd.node.gateway.reads import ReadLevel
 
 if TYPE_CHECKING:
     from hraftd.simulator.whole.cluster import Cluster

@@ -17,9 +17,9 @@ from typing import TYPE_CHECKING, Any
 
 from attrs import evolve, frozen
 
-from hraftd.kv.store import KeyValueStore
+from hraftd.node.kv.store import KeyValueStore
 from hraftd.simulator.whole.checks.states import COMPACTED, ETCD_KEYS, State
-from hraftd.testbed.checks.model import Model
+from hraftd.testing.testbed.checks.model import Model
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator

@@ -14,22 +14,22 @@ from typing import TYPE_CHECKING, cast
 
 from attrs import define, field, frozen
 
-from hraftd.gateway.reads import ReadLevel
 from hraftd.interfaces import Applied
+from hraftd.node.gateway.reads import ReadLevel
 from hraftd.raft.invariants import InvariantViolated
 from hraftd.simulator.whole.checks.idempotency import Evictions
 from hraftd.simulator.whole.checks.promises import Promise
 from hraftd.simulator.whole.checks.states import State
 from hraftd.simulator.whole.checks.timeline import TRACKED, Cause
-from hraftd.testbed.checks.histories import check_independent
-from hraftd.testbed.checks.linearizability import Listed
-from hraftd.testbed.checks.model import Model
+from hraftd.testing.testbed.checks.histories import check_independent
+from hraftd.testing.testbed.checks.linearizability import Listed
+from hraftd.testing.testbed.checks.model import Model
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from hraftd.kv.commands import Write
-    from hraftd.kv.records import Versioned
+    from hraftd.node.kv.commands import Write
+    from hraftd.node.kv.records import Versioned
     from hraftd.simulator.whole.checks.history import Request
     from hraftd.simulator.whole.checks.promises import Verdict
     from hraftd.simulator.whole.checks.timeline import Step, Timeline

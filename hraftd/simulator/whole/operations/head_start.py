@@ -10,9 +10,9 @@ from __future__ import annotations
 from contextlib import closing
 from typing import TYPE_CHECKING
 
-from hraftd.kv.commands import ETCD_BATCH_VERSION
-from hraftd.kv.snapshot import encode_chunks
-from hraftd.kv.snapshot_header import Header
+from hraftd.node.kv.commands import ETCD_BATCH_VERSION
+from hraftd.node.kv.snapshot import encode_chunks
+from hraftd.node.kv.snapshot_header import Header
 from hraftd.node.recovery import write_chunks
 from hraftd.raft.configuration import Configuration
 from hraftd.raft.messages import HardState, Snapshot

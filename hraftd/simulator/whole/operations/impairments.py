@@ -13,7 +13,7 @@ from math import inf
 from typing import TYPE_CHECKING
 
 from hraftd.client.messages.request import Request, RequestKind
-from hraftd.kv.etcd.layout import KEYS
+from hraftd.node.kv.etcd.layout import KEYS
 from hraftd.simulator.whole.checks.availability import SETTLING
 from hraftd.simulator.whole.checks.promises import Promise
 from hraftd.simulator.whole.operations.inspection import get

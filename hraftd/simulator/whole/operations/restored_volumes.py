@@ -16,9 +16,9 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from hraftd.client.errors import HraftdError
-from hraftd.gateway.status import NodeStatus
 from hraftd.node.recovery import CannotRecover, stopped_node
 from hraftd.node.recovery_source import RunningMember, check_newest
+from hraftd.node.status import NodeStatus
 from hraftd.simulator.whole.checks.promises import Promise
 from hraftd.simulator.whole.checks.recoveries import recovered_state, saved_state
 from hraftd.simulator.whole.operations.inspection import get

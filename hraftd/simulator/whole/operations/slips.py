@@ -11,8 +11,8 @@ from contextlib import contextmanager
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from hraftd.kv.codec import encode_command
-from hraftd.kv.commands import Set
+from hraftd.node.kv.codec import encode_command
+from hraftd.node.kv.commands import Set
 from hraftd.node.recovery import CannotRecover, stopped_node
 from hraftd.simulator.whole.checks.promises import Promise
 from hraftd.simulator.whole.checks.recoveries import recovered_state, saved_state

@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from random import Random
 
-    from hraftd.testbed.clock import World
+    from hraftd.testing.testbed.clock import World
 
 #: An IP address and a port.
 type SocketAddress = tuple[str, int]

@@ -14,7 +14,7 @@ from contextlib import contextmanager
 from math import ceil, inf
 from typing import TYPE_CHECKING
 
-from hraftd.testbed.clock import Process, ScheduledEvent
+from hraftd.testing.testbed.clock import Process, ScheduledEvent
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator

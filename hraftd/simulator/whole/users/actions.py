@@ -14,9 +14,9 @@ from typing import TYPE_CHECKING, Any
 from attrs import define, field, frozen
 
 from hraftd import client
-from hraftd.gateway.reads import ReadLevel
 from hraftd.interfaces import Applied
-from hraftd.kv.commands import (
+from hraftd.node.gateway.reads import ReadLevel
+from hraftd.node.kv.commands import (
     Delete,
     DeletePrefix,
     Expire,
@@ -25,20 +25,20 @@ from hraftd.kv.commands import (
     SetKeepingTTL,
     Transaction,
 )
-from hraftd.kv.conditions import Absent, ChangedAt, Exists, HasValue
-from hraftd.kv.records import Versioned
-from hraftd.kv.results import TransactionResult
+from hraftd.node.kv.conditions import Absent, ChangedAt, Exists, HasValue
+from hraftd.node.kv.records import Versioned
+from hraftd.node.kv.results import TransactionResult
 from hraftd.simulator.whole.checks.history import Acknowledged
 from hraftd.simulator.whole.checks.promises import Promise
 from hraftd.simulator.whole.checks.timeline import OWN
-from hraftd.testbed.checks.linearizability import Listed, Read
+from hraftd.testing.testbed.checks.linearizability import Listed, Read
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
     from hraftd.client.responses import Page, VersionedValue
-    from hraftd.kv.commands import Operation, Write
-    from hraftd.kv.conditions import Condition
+    from hraftd.node.kv.commands import Operation, Write
+    from hraftd.node.kv.conditions import Condition
     from hraftd.server.requests.refusals import Refusal
     from hraftd.simulator.whole.checks.timeline import Timeline
     from hraftd.simulator.whole.users.user import User

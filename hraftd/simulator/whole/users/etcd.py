@@ -13,13 +13,13 @@ from attrs import define, evolve, field
 from twisted.internet.defer import Deferred, gatherResults
 
 from hraftd.client.messages.request import Request, RequestKind
-from hraftd.gateway.reads import ReadLevel
 from hraftd.interfaces import Applied
-from hraftd.kv.commands import Delete, DeletePrefix, Get, Set, Transaction
-from hraftd.kv.conditions import ChangedAt, Exists, HasValue
-from hraftd.kv.etcd.layout import KEYS as STORED
-from hraftd.kv.records import Versioned
-from hraftd.kv.results import TransactionResult
+from hraftd.node.gateway.reads import ReadLevel
+from hraftd.node.kv.commands import Delete, DeletePrefix, Get, Set, Transaction
+from hraftd.node.kv.conditions import ChangedAt, Exists, HasValue
+from hraftd.node.kv.etcd.layout import KEYS as STORED
+from hraftd.node.kv.records import Versioned
+from hraftd.node.kv.results import TransactionResult
 from hraftd.server.requests.refusals import invalid
 from hraftd.simulator.whole.checks.promises import Promise
 from hraftd.simulator.whole.checks.states import VERSION_4
@@ -29,14 +29,14 @@ from hraftd.simulator.whole.machines import Moment
 from hraftd.simulator.whole.users.actions import KEYS, Actions
 from hraftd.simulator.whole.users.connection import Connection, encode, request_once
 from hraftd.simulator.whole.users.pipelining import Exchange, pipeline, poll, send_to
-from hraftd.testbed.checks.linearizability import Listed, Read
+from hraftd.testing.testbed.checks.linearizability import Listed, Read
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
     from random import Random
 
     from hraftd.client.responses import Reply
-    from hraftd.kv.conditions import Condition
+    from hraftd.node.kv.conditions import Condition
     from hraftd.simulator.whole.checks.timeline import Timeline
     from hraftd.simulator.whole.users.connection import Response
     from hraftd.simulator.whole.users.user import User

@@ -15,9 +15,9 @@ from hraftd.client.errors import (
     Refused,
 )
 from hraftd.interfaces import Applied
-from hraftd.kv.commands import Set, SetKeepingTTL, Transaction
-from hraftd.kv.conditions import Absent, HasValue
-from hraftd.kv.results import TransactionResult
+from hraftd.node.kv.commands import Set, SetKeepingTTL, Transaction
+from hraftd.node.kv.conditions import Absent, HasValue
+from hraftd.node.kv.results import TransactionResult
 from hraftd.server.requests.refusals import invalid
 from hraftd.simulator.whole.checks.history import ConditionFailed
 from hraftd.simulator.whole.checks.promises import Promise

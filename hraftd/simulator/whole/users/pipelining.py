@@ -14,8 +14,8 @@ from twisted.internet.defer import gatherResults
 
 from hraftd.client.keys import KeyMethods
 from hraftd.client.responses import InvalidResponse, parse_optional_value
-from hraftd.gateway.forwarding import SEEN_SECONDS
-from hraftd.gateway.reads import ReadLevel
+from hraftd.node.gateway.forwarding import SEEN_SECONDS
+from hraftd.node.gateway.reads import ReadLevel
 from hraftd.server.requests.refusals import invalid
 from hraftd.simulator.whole.checks.availability import Call
 from hraftd.simulator.whole.checks.history import ConditionFailed
@@ -26,18 +26,18 @@ from hraftd.simulator.whole.checks.staleness import SentRead
 from hraftd.simulator.whole.users.actions import KEYS, Actions, as_versioned
 from hraftd.simulator.whole.users.connection import Connection, encode
 from hraftd.simulator.whole.users.keys import perform
-from hraftd.testbed.checks.linearizability import FRESH
+from hraftd.testing.testbed.checks.linearizability import FRESH
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from hraftd.client.messages.request import Request as HttpRequest
     from hraftd.client.responses import Reply
-    from hraftd.kv.commands import DeletePrefix, Write
+    from hraftd.node.kv.commands import DeletePrefix, Write
     from hraftd.simulator.whole.checks.history import Request
     from hraftd.simulator.whole.users.actions import Action, Outcome
     from hraftd.simulator.whole.users.user import User
-    from hraftd.testbed.checks.linearizability import Operation
+    from hraftd.testing.testbed.checks.linearizability import Operation
 
 _IDEMPOTENCY_KEY = "Idempotency-Key"
 

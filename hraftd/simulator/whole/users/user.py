@@ -17,7 +17,7 @@ from hraftd.client.errors import (
     OutcomeUnknown,
     PreconditionFailed,
 )
-from hraftd.gateway.writes.attempts import DELAYED
+from hraftd.node.gateway.writes.attempts import DELAYED
 from hraftd.simulator.whole.checks.availability import Call
 from hraftd.simulator.whole.checks.idempotency import Evictions
 from hraftd.simulator.whole.checks.promises import Promise

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 
 from attrs import evolve
 
-from hraftd.gateway.reads import ReadLevel
+from hraftd.node.gateway.reads import ReadLevel
 from hraftd.simulator.whole.checks.availability import Call
 from hraftd.simulator.whole.checks.promises import Promise
 from hraftd.simulator.whole.checks.restores import check_backup

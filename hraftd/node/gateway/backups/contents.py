@@ -1,0 +1,81 @@
+"""Reads the keys in a backup one at a time, without building a store."""
+
+from __future__ import annotations
+
+from collections import Counter
+from typing import TYPE_CHECKING, NamedTuple
+
+from hraftd.common.encoding.entries import CodecError
+from hraftd.node.gateway.backups.backup_file import BackupDamaged
+from hraftd.node.kv import snapshot
+from hraftd.node.kv.records import INDEX_BYTES
+from hraftd.node.kv.snapshot_header import read_header
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+_KINDS = (
+    snapshot.ACCOUNTS,
+    snapshot.KEYS,
+    snapshot.IDEMPOTENCY_KEYS,
+    snapshot.DEADLINES,
+    snapshot.JOURNAL,
+    snapshot.BACKUP,
+)
+
+
+class StoredKey(NamedTuple):
+    """A key, its value, and the index of its last change."""
+
+    key: str
+    value: str
+    changed_at: int
+
+
+class StoredTTL(NamedTuple):
+    """The seconds that a key had left when the backup was taken."""
+
+    key: str
+    seconds: float
+
+
+def read_contents(chunks: Iterator[bytes]) -> Iterator[StoredKey | StoredTTL]:
+    """
+    Yield the keys in a backup's chunks, in any order, and then their TTLs.
+
+    Nothing may be trusted until the iterator is exhausted.
+
+    :raises BackupDamaged: if the chunks are malformed, or from a newer release.
+    """
+    try:
+        yield from _read_contents(chunks)
+    except (CodecError, UnicodeDecodeError) as error:
+        # If the digest is wrong too, that is the better explanation.
+        for _ in chunks:
+            pass
+        raise BackupDamaged(f"the backup cannot be read: {error}") from error
+
+
+def _read_contents(chunks: Iterator[bytes]) -> Iterator[StoredKey | StoredTTL]:
+    header = None
+    counts: Counter[bytes] = Counter()
+    for chunk in chunks:
+        position = 0
+        if header is None:
+            header, position = read_header(chunk)
+        kind = chunk[position : position + 1]
+        if kind.islower():
+            continue
+        if kind not in _KINDS:
+            raise CodecError(f"unknown snapshot chunk type {kind!r}")
+        for name, record in snapshot.read_items(chunk, position + 1):
+            counts[kind] += 1
+            if kind == snapshot.KEYS:
+                index = int.from_bytes(record[:INDEX_BYTES])
+                yield StoredKey(name.decode(), record[INDEX_BYTES:].decode(), index)
+            elif kind == snapshot.DEADLINES:
+                left = max(int.from_bytes(record) - header.clock, 0)
+                yield StoredTTL(name.decode(), left / 1000)
+    found = counts[snapshot.KEYS], counts[snapshot.DEADLINES]
+    if header is None or found != (header.keys, header.deadlines):
+        raise CodecError("the number of keys differs from the snapshot's header")

@@ -1,0 +1,128 @@
+"""
+Keeps new kinds of commands out of the log until every member can apply them.
+
+A server that encounters an unknown command must stop, because skipping it would make
+its data diverge. So each command has a minimum wire version, which is the newest that
+any of its parts needs (:mod:`hraftd.node.kv.declarations`), and there are two rules:
+
+1. The leader accepts a command only if every member is known to support the command's
+   version. The node that creates the command makes the same check, and uses older kinds
+   of commands for as long as the check fails.
+2. Once such a command is in the log, the cluster *requires* that version, and refuses
+   older servers. The requirement is part of the replicated state, so it survives
+   restarts and snapshots. Commands of that version can then be used even while a member
+   is down and its version cannot be checked.
+
+Every member supports the baseline version, even one that is down, because older
+releases are refused. But a leader that runs 1.4.0 insists on having reached each
+member, so its followers do too.
+
+The required version is raised when a new command is first needed, not when the last
+node is upgraded. It also decides how commands are applied, so only an entry may raise
+it. ``hraftd/README.rst`` has the steps for adding a command.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from attrs import define, field
+
+from hraftd.common.causes import Cause
+from hraftd.common.releases import (
+    ASSUMES_BASELINE,
+    BASELINE_VERSION,
+    CURRENT,
+    PeerVersion,
+)
+from hraftd.errors import Overloaded
+from hraftd.node.kv.codec import command_version
+from hraftd.node.kv.commands import FIRST_VERSION
+from hraftd.node.kv.staged_backup import INDEX_OFFSET_VERSION
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from hraftd.node.kv.store import KeyValueStore
+    from hraftd.server.raft_server import RaftServer
+
+
+@define(eq=False)
+class VersionGate:
+    """Checks commands and peers against the wire versions that the members support."""
+
+    _server: RaftServer
+    _store: KeyValueStore
+    #: Returns what a peer showed of itself when it was last connected.
+    _last_version: Callable[[str], PeerVersion]
+    #: The newest version among the commands that this server has accepted as leader.
+    #: They are sent to peers before they are applied.
+    _accepted: int = field(default=FIRST_VERSION, init=False)
+
+    @property
+    def required(self) -> int:
+        """The oldest wire version that a peer may speak."""
+        # Older servers would evaluate conditions against different indexes.
+        for_indexes = (
+            INDEX_OFFSET_VERSION if self._store.index_offset else FIRST_VERSION
+        )
+        return max(self._store.version, self._accepted, for_indexes)
+
+    @property
+    def is_informed(self) -> bool:
+        """Whether this server has caught up, and so knows what the cluster requires."""
+        return self._server.health.has_caught_up
+
+    def allows(self, version: int) -> bool:
+        """Return whether commands of a wire version may be used now."""
+        return version <= self._store.version or not self.outdated_members(version)
+
+    def outdated_members(self, version: int) -> list[str]:
+        """Return the members that are not known to speak a wire version."""
+        if version <= BASELINE_VERSION and not self._has_older_leader():
+            return []
+        return [
+            member.id
+            for member in self._server.configuration.servers
+            if self.member_version(member.id).wire < version
+        ]
+
+    def _has_older_leader(self) -> bool:
+        leader = self._server.consensus.leader_id
+        version = CURRENT if leader is None else self.member_version(leader)
+        return version.wire > 0 and not version.is_at_least(ASSUMES_BASELINE)
+
+    def member_version(self, server_id: str) -> PeerVersion:
+        """Return what is known of a member's version, even if it is down."""
+        # This server counts too, because a newer follower may forward a command to it.
+        if server_id == self._server.server_id:
+            return CURRENT
+        return self._last_version(server_id)
+
+    def check(self, command: bytes) -> int:
+        """
+        Check that an encoded command may be used now, and return its wire version.
+
+        :raises Overloaded: if any member is not known to support the command. This
+            error type tells the client that nothing was written and that it may retry.
+        """
+        version = command_version(command)
+        if version > FIRST_VERSION and not self.allows(version):
+            raise Overloaded(self.why_not(version), Cause.MEMBER_OUTDATED)
+        return version
+
+    def why_not(self, version: int) -> str:
+        """Return an error message naming the members that may need an upgrade."""
+        members = ", ".join(self.outdated_members(version))
+        return (
+            "this request requires every member to support wire protocol version "
+            f"{version}; upgrade or start {members}"
+        )
+
+    def accept(self, command: bytes) -> None:
+        """
+        Check a command that the leader is about to append, and record its version.
+
+        From then on, peers must support that wire version.
+        """
+        self._accepted = max(self._accepted, self.check(command))

@@ -1,0 +1,72 @@
+"""``GET /key?at=INDEX``: a page of the keys as they were at that index."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from hraftd.common.parsing import ReadLevel
+from hraftd.common.steps import run_in_steps
+from hraftd.node.gateway.reads import Consistency
+from hraftd.node.kv.listings import Listings
+from hraftd.node.kv.undo import Forgotten
+from hraftd.node.web.key_responses import keys_listed
+from hraftd.server.requests.error_codes import ErrorCode
+from hraftd.server.requests.refusals import Refusal
+
+if TYPE_CHECKING:
+    from twisted.internet.interfaces import IReactorTime
+
+    from hraftd.node.gateway.gateway import Gateway
+    from hraftd.node.gateway.reads import Freshness
+    from hraftd.node.web.connections.backpressure import Output
+    from hraftd.node.web.connections.request import Request
+    from hraftd.node.web.parsing.target import Page
+    from hraftd.server.raft_server import RaftServer
+
+_UNKNOWN_INDEX = "that index is unknown to this cluster; list the keys again"
+_FORGOTTEN = (
+    "this node no longer knows the state at which the listing began, because of too "
+    "many changes, a restart or a restore; list the keys again, without long pauses"
+)
+
+
+class EarlierPages:
+    """Serves the pages that name their index."""
+
+    def __init__(
+        self, gateway: Gateway, server: RaftServer, clock: IReactorTime
+    ) -> None:
+        self._gateway = gateway
+        self._server = server
+        self._clock = clock
+        self._listings = Listings(gateway.store, lambda: gateway.applied_index)
+
+    async def respond(
+        self, request: Request, freshness: Freshness, page: Page
+    ) -> bytes:
+        """Respond with a page once this node has reached its index, or refuse it."""
+        gateway = self._gateway
+        index = page.at
+        assert index is not None
+        if not freshness.is_fresh():
+            await freshness.wait().as_deferred()
+        if index > gateway.applied_index:
+            # This node is behind, or the index belongs to another cluster.
+            await gateway.until_fresh(Consistency(ReadLevel.LINEARIZABLE))
+
+        async def read() -> bytes:
+            cluster = self._server.cluster_id
+            if index > gateway.applied_index or page.cluster not in (None, cluster):
+                raise Refusal(ErrorCode.UNKNOWN_INDEX, _UNKNOWN_INDEX)
+            after = page.after or ""
+            steps = self._listings.page(index, page.prefix, after, page.limit)
+            try:
+                listing, ttls = await run_in_steps(steps, self._clock.callLater)
+            except Forgotten:
+                raise Refusal(ErrorCode.COMPACTED, _FORGOTTEN) from None
+            return keys_listed(request, index, listing, ttls, cluster)
+
+        if not request.channel.site.output_budget.is_full:
+            return await read()
+        output: Output = request.channel.output
+        return await output.build(gateway.tuning.listing_bytes, read)
