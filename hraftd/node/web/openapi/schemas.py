@@ -13,6 +13,7 @@ import msgspec
 
 from hraftd.common.parsing import MAX_TTL_SECONDS
 from hraftd.node.kv.records import Versioned
+from hraftd.node.status import NodeStatus
 from hraftd.node.web.parsing.operations import FORMS, is_optional
 from hraftd.server.requests.error_codes import ErrorCode
 
@@ -139,6 +140,30 @@ _EXCEPTION: Json = {
         description="What a method of a replicated class has raised.",
     )
 }
+
+
+def _status(**special: Json) -> Json:
+    """
+    Return the schema of :class:`~hraftd.node.status.NodeStatus`.
+
+    :param special: the schemas of the fields that their types do not describe.
+    """
+    by_type: dict[object, Json] = {
+        bool: _FLAG,
+        int: _COUNT,
+        str: _STRING,
+        int | None: _nullable("integer"),
+        str | None: _nullable("string"),
+        tuple[str, ...]: _list_of(_STRING),
+    }
+
+    def schema_of(field: msgspec.structs.FieldInfo) -> Json:
+        if field.name in special:
+            return special[field.name]
+        return _INDEX if field.name.endswith("_index") else by_type[field.type]
+
+    fields = msgspec.structs.fields(NodeStatus)
+    return _object({field.name: schema_of(field) for field in fields})
 
 
 def _operation(form: Form) -> Json:
@@ -279,50 +304,26 @@ SCHEMAS: Json = {
             ),
         }
     ),
-    "Status": _object(
-        {
-            "me": _PLACE,
-            "leader": {"oneOf": [_PLACE, {"type": "null"}]},
-            "followers": _list_of(_PLACE),
-            "cluster": _nullable("string"),
-            "version": _STRING,
-            "application": _nullable("string"),
-            "founder": _nullable("string"),
-            "waits_for": _nullable("string"),
-            "leaderless": _nullable("string"),
-            "role": {
-                "enum": [
-                    *("leader", "follower", "pre-candidate", "candidate"),
-                    *("learner", "nonvoter", "removed"),
-                ]
-            },
-            "term": _COUNT,
-            "commit_index": _INDEX,
-            "last_applied": _INDEX,
-            "history_start": _INDEX,
-            "first_log_index": _INDEX,
-            "last_log_index": _INDEX,
-            "snapshot_index": _INDEX,
-            "snapshot_bytes": _COUNT,
-            "last_contact_ms": _nullable("integer"),
-            "failures_tolerated": _nullable("integer"),
-            "members": _list_of(_object({**_MEMBER, "version": _nullable("string")})),
-            "keys": _COUNT,
-            "data_bytes": _COUNT,
-            "quota_bytes": _nullable("integer"),
-            "tokens": _COUNT,
-            "users": _nullable("string"),
-            "admin_passwords": _nullable("integer"),
-            "trusted_cas": _nullable("string"),
-            "issuing_ca": _nullable("string"),
-            "etcd_auth": _nullable("string"),
-            "weaknesses": _list_of(_STRING),
-            "slow": _list_of(_SLOW_PART),
-            "other_clusters": _list_of(
-                _object({"cluster": _STRING, "addresses": _list_of(_STRING)})
-            ),
-            "log": {"type": "object"},
-        }
+    "Status": _status(
+        me=_PLACE,
+        leader={"oneOf": [_PLACE, {"type": "null"}]},
+        followers=_list_of(_PLACE),
+        # Only a reader of a malformed status sees no version.
+        version=_STRING,
+        role={
+            "enum": [
+                *("leader", "follower", "pre-candidate", "candidate"),
+                *("learner", "nonvoter", "removed"),
+            ]
+        },
+        last_applied=_INDEX,
+        history_start=_INDEX,
+        members=_list_of(_object({**_MEMBER, "version": _nullable("string")})),
+        slow=_list_of(_SLOW_PART),
+        other_clusters=_list_of(
+            _object({"cluster": _STRING, "addresses": _list_of(_STRING)})
+        ),
+        log={"type": "object"},
     ),
     "Nodes": _object(
         {
