@@ -1,29 +1,36 @@
 """
-A running node: its services, its log, joining and recovery.
+The daemon: all that turns a Raft server into a node of the key-value store.
 
-A good order in which to read the modules:
+Start with :func:`hraftd.node.wiring.build_node`, which builds every part of a node.
+:mod:`.node` starts and stops those parts.
 
-1. :mod:`~hraftd.node.settings` holds the configuration, which
-   :mod:`hraftd.node.options` builds from the command line.
-2. :mod:`~hraftd.node.node` assembles the parts of a node, and starts and stops them.
-   :mod:`~hraftd.node.listening` opens its ports, and :mod:`~hraftd.node.system` is what
-   it takes from the operating system.
-3. :mod:`~hraftd.node.joining` makes a node a member of a cluster.
-   :mod:`~hraftd.node.survey` asks other nodes for their statuses, from which
-   :mod:`~hraftd.node.diagnosis` concludes why the node has no leader.
-4. :mod:`~hraftd.node.resources` keeps it within its memory, disk and file descriptors.
-   :mod:`~hraftd.node.replica_monitor` warns about differing replicas.
-5. :mod:`~hraftd.node.logs` writes the logs. :mod:`~hraftd.node.signals` and
-   :mod:`~hraftd.node.pid_file` handle signals and stale pid files, and
-   :mod:`~hraftd.node.graceful_stop` lets clients move to other nodes.
-6. :mod:`~hraftd.node.secure_setup` and :mod:`~hraftd.node.secure_agent` implement
-   ``--secure``.
-7. :mod:`~hraftd.node.recovery` replaces the membership of a stopped node whose cluster
-   has lost its majority; :mod:`hraftd.cli.offline.recover` is the command-line
-   interface for it. :mod:`~hraftd.node.recovery_source` refuses an older copy.
-8. :mod:`~hraftd.node.etcd_startup` lets a node start with etcd's flags and data.
+A request passes through four layers, of which each imports only those below it:
 
-``hraftd/README.rst`` explains how to add an option.
+- :mod:`.etcd_api` serves etcd's API, as JSON and over gRPC.
+- :mod:`.web` serves HTTP and hraftd's own API. :mod:`.status` is what it returns for
+  ``/status``.
+- :mod:`.gateway` carries out reads and writes, whichever protocol they came by.
+- :mod:`.kv` is the state machine.
+
+The other modules run the node around those layers:
+
+- **Configuration.** :mod:`.options` turns options into :mod:`.settings`, and
+  :mod:`.system` is what a node takes from the operating system.
+- **Ports.** :mod:`.listening` opens the ports that :mod:`.native_ports` describes.
+  :mod:`.secure_setup` and :mod:`.secure_agent` implement ``--secure``, and
+  :mod:`.etcd_startup` lets a node start with etcd's flags and data.
+- **Membership.** :mod:`.joining` makes a node a member of a cluster. :mod:`.survey`
+  asks other nodes for their statuses, from which :mod:`.diagnosis` concludes why there
+  is no leader. :mod:`.member_queries` asks other members on behalf of the APIs.
+- **Health.** :mod:`.resources` keeps a node within its memory, disk and file
+  descriptors, :mod:`.replica_monitor` notices differing replicas, and :mod:`.warnings`
+  collects what they report.
+- **The process.** :mod:`.logs` writes the logs, :mod:`.signals` and :mod:`.pid_file`
+  handle signals and stale pid files, and :mod:`.graceful_stop` lets clients move to
+  other nodes.
+- **Recovery.** :mod:`.recovery` replaces the membership of a stopped node whose cluster
+  has lost its majority, for :mod:`hraftd.cli.offline.recover`. :mod:`.recovery_source`
+  refuses to recover from an older copy.
 """
 
 # Importing a package inside this one, as the commands do, must not load a whole node.

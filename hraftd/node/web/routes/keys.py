@@ -112,7 +112,13 @@ _CACHED_QUERIES = 256
 
 
 class KeyAPI:
-    """The routes under ``/key``, and ``/txn``."""
+    """
+    The routes under ``/key``, and ``/txn``.
+
+    The fast path serves every route of this class. So a route may use only the request
+    attributes in :class:`~hraftd.node.web.any_request.AnyRequest`, and must have no
+    side effects when it rejects a request.
+    """
 
     app = new_app()
 
