@@ -3,6 +3,10 @@ Splits input into words, as a POSIX shell does.
 
 Python's :mod:`shlex` has the same rules, but it copies the current word for every
 character, which is far too slow for a value of a megabyte.
+
+Unlike in ``sh``, a backslash does not continue a line, and inside double quotes it
+escapes only a double quote or a backslash. A script is in UTF-8, with LF, CRLF or CR
+line endings.
 """
 
 from __future__ import annotations

@@ -2,6 +2,8 @@
 The Jinja2 templates of ``hraftd render``, in which nothing missing goes unnoticed.
 
 A template is trusted like any program. The keys' values are only ever data.
+
+A template may have a byte order mark or CRLF line endings. The output is UTF-8 with LF.
 """
 
 from __future__ import annotations

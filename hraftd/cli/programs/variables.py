@@ -1,4 +1,8 @@
-"""Turns keys into environment variables: ``app/db/host`` becomes ``DB_HOST``."""
+"""
+Turns keys into environment variables: ``app/db/host`` becomes ``DB_HOST``.
+
+Keys that end in ``/`` and have an empty value, such as Consul's folders, are skipped.
+"""
 
 from __future__ import annotations
 

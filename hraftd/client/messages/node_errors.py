@@ -11,7 +11,9 @@ Then the error's ``code`` identifies a node.
 If in doubt, an error counts as a proxy's. That is the safe mistake: a 4xx still raises
 ``Refused``, and a write that got a 5xx has an unknown outcome.
 
-``docs/reference/client.rst`` says which responses of a proxy are retried.
+The client retries after a proxy's 408, 421, 425, 429 or 5xx. Once any call has
+succeeded, it also retries after a 404, which some proxies send while the nodes restart.
+Such a 404 is never taken for a missing key.
 """
 
 from __future__ import annotations

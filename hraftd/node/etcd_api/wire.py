@@ -5,7 +5,27 @@ Bytes are base64-encoded, and numbers may be strings. As in etcd, base64 may con
 line breaks, names may be in camelCase, ``null`` means the default, and unknown fields
 are ignored.
 
-"Rare cases" in ``docs/reference/etcd.rst`` lists the other differences from etcd.
+``docs/reference/etcd.rst`` lists the main differences from etcd. These are the rare
+ones:
+
+- In JSON, errors also have an ``error`` field, granting an existing lease gets a 412,
+  base64 must be standard and padded, and enum values such as ``"1"`` and ``"ascend"``
+  are refused. Malformed requests get hraftd's own messages, and booleans may be ``1``
+  or ``"true"``.
+- An unknown enum value or a negative ``start_revision`` is refused.
+- A transaction may never put a key and delete a range that contains it. etcd sometimes
+  allows that.
+- In a transaction, a range with a negative ``revision`` reads the current keys even
+  after a compaction.
+- Repeating a lock or a campaign writes its key again, and a campaign fails if its lease
+  has ended. Their errors keep their own codes, which etcd replaces with ``Unknown``.
+- ``dbSize`` and ``dbSizeInUse`` are both the size of the current keys and values. On a
+  secure cluster, ``defrag`` and ``auth status`` need only a user who can read. The
+  member list's header has a revision.
+- The status has etcd 3.6's ``storageVersion`` and ``dbSizeQuota``, but no
+  ``downgradeInfo``. Without a quota, ``dbSizeQuota`` is the largest 64-bit integer. The
+  reported version does not change the format of snapshots.
+- ``/version`` lacks etcd 3.6's ``storage``, on which etcd3-py would fail.
 """
 
 from __future__ import annotations

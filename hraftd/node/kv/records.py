@@ -20,6 +20,9 @@ A single large dictionary would stall the node whenever it outgrew its table and
 copied, and again when it was freed. A leaf with too many keys or bytes is split in two,
 so no operation on a whole leaf takes long.
 
+A large delete, a revocation or a restore changes many neighbouring keys at once, by
+replacing their leaf's dictionary instead of handling each key separately.
+
 Memory follows the keys that exist now. A dictionary keeps its table when items are
 deleted, so a leaf whose table is mostly unused is rebuilt. Small neighbours are merged,
 and an empty leaf is removed. Like a split, each of these leaves the old dictionaries as

@@ -44,7 +44,8 @@ reached.
 
 :class:`SnapshotReader` reads the chunks into a new state for the store, whether they
 come from a snapshot or from a backup. The store keeps its old state until the new one
-is complete.
+is complete. A chunk whose keys are in order is appended to the map in one step, which
+is much faster than inserting each key.
 """
 
 from __future__ import annotations

@@ -10,6 +10,14 @@ over a type gives two descriptions:
   It cannot change, because release 0.4.0 stores and compares it.
 - A *schema* adds everything else that decides how a value is decoded: tags,
   constraints, required fields, the names of enum members, and the places of fields.
+
+A call *uses* every member of the enums and unions in its arguments' types. It uses a
+field if it gives that field a value other than the default. The fields of a named tuple
+or of a struct with ``forbid_unknown_fields`` always count as used, as does the first
+field of an argument's class that has no required field.
+
+Validators and patterns cannot be compared, so while they differ between members, even
+the calls of old members wait for the upgrade to finish.
 """
 
 from __future__ import annotations

@@ -7,6 +7,10 @@ The lookups that arrive together share one wait for a fresh state. If the cluste
 etcd's users, so do the writes, and a call starts again if those users have changed by
 then.
 
+A request takes a shortcut only if it is small and arrives whole. A connection's input
+is therefore cut between frames, according to the work that the frames cause rather than
+their size (:mod:`.http2`).
+
 Anything unusual, and any call that would be refused, is left untouched for
 :mod:`.calls`. That also takes over a call that fails, or whose response cannot be sent
 at once. ``tests/etcd_api/grpc/test_shortcuts.py`` sends the same frames to two nodes,

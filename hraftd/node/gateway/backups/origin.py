@@ -7,6 +7,10 @@ recovery changes. A backup lists them in its header, and a restore records them 
 name (:mod:`hraftd.node.kv.staged_backup`). Descent counts in one direction only: a
 staging cluster that was filled from production accepts production's backups, but not
 the other way round.
+
+A new cluster accepts any backup. It still counts as new if it holds only locks, etcd's
+leased keys, and keys that expire within five minutes, and if no command of a replicated
+class has run.
 """
 
 from __future__ import annotations

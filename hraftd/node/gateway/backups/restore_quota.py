@@ -2,6 +2,9 @@
 Decides whether the quota has room for a restore.
 
 The node that receives the backup decides, because only it sees the backup's header.
+
+A backup may exceed the quota if it already exceeded an equal or smaller quota in its
+own cluster. The keys of current etcd leases count too, because the restore keeps them.
 """
 
 from __future__ import annotations

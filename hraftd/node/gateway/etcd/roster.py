@@ -7,6 +7,8 @@ which earlier releases replicate and ignore, and it never affects who votes.
 
 One rule connects it with the configuration: *a server is described by the last record
 that has its name, or that has no name and the server's address.*
+
+A restore keeps the roster, and a recovery forgets it.
 """
 
 from __future__ import annotations

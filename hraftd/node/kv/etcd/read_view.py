@@ -1,4 +1,9 @@
-"""The view of a read-only request, whose response may be far larger than a write's."""
+"""
+The view of a read-only request, whose response may be far larger than a write's.
+
+A page takes one pass: its records are fetched together, and encoded directly in the
+client's format. The keys beyond the page are counted leaf by leaf, not one by one.
+"""
 
 from __future__ import annotations
 

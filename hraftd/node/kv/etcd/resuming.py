@@ -12,6 +12,20 @@ that has had no event, and Patroni starts every watch at the revision that it ha
 
 That walk visits every key in the range. So its result serves all of a watch's
 revisions, and other watches of the same range too.
+
+A watch is cancelled if one of these has happened since its revision:
+
+- A key has changed, and the node has forgotten one of its new values. This cancels the
+  watches on that key.
+- A key was deleted so long ago that the node remembers only its prefix. This cancels
+  the watches on ranges and absent keys under that prefix.
+- The node has loaded a snapshot from before the cluster's first etcd key. This cancels
+  the watches on ranges and absent keys.
+- A restore cancels at least the watches on ranges, absent keys and restored keys.
+- A recovery cancels all watches.
+
+A change at exactly the watch's start revision does not cancel the watch. The events of
+that revision arrive in key order, without any ``prev_kv`` that has been forgotten.
 """
 
 from __future__ import annotations

@@ -144,7 +144,9 @@ def keep_live_leases(
     """
     Carry the cluster's current etcd leases over into a backup being restored.
 
-    They and their attached keys replace the backup's own leases and leased keys.
+    They and their attached keys replace the backup's own leases and leased keys. The
+    backup's other keys get a new ``mod_revision`` from the restore, and also a new
+    ``create_revision`` if their ``version`` is 1.
     """
     count = live.tuning.step_keys
     dropped = []

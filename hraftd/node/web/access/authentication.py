@@ -1,4 +1,8 @@
-"""What every source of users offers, and how it reads a request's credentials."""
+"""
+What every source of users offers, and how it reads a request's credentials.
+
+Passwords in URLs are never accepted, since URLs are logged.
+"""
 
 from __future__ import annotations
 

@@ -23,7 +23,9 @@ requests may have some rights, and because a proxy may add a password to every r
 The host name is not checked over TLS, since the browser has already verified that the
 node's certificate is valid for that name.
 
-``docs/reference/security.rst`` lists the host names that a browser may use.
+A browser may use an IP address, a name that nobody can register, the host name of a
+member or of this machine, a name in ``--allow-origin``, or any name through an HTTPS
+proxy that sets ``X-Forwarded-Proto``. Probes work with any host name.
 """
 
 from __future__ import annotations

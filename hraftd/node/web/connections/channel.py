@@ -10,6 +10,9 @@ bodies:
 - A client that does not read its responses gets no further responses.
 
 Pipelined requests take effect and are answered in the order sent (RFC 9112, 9.3.2).
+After a response with ``Connection: close``, which every HTTP/1.0 request gets, further
+requests are ignored.
+
 All output goes through :mod:`hraftd.node.web.connections.backpressure`, and
 :mod:`hraftd.node.web.connections.teardown` closes the connection. A connection that
 begins with HTTP/2 is passed to :mod:`hraftd.node.etcd_api.grpc`.

@@ -13,6 +13,10 @@ incoming bytes to the fast path first:
 3. :mod:`~hraftd.node.web.fast_path.request` stands in for twisted.web's request, and
    builds the response.
 
+The fast path also caches the response to a read for up to a second, as long as the key
+does not change. Its parser skips the headers that no route reads, such as cookies and
+trace ids, so requests from proxies and browsers are fast too.
+
 The fast path knows nothing about what requests do, so a new ``KeyAPI`` route is fast
 without any change here, unless it reads a new header. Anything unusual, and any request
 that is refused, is passed to twisted.web untouched. A request that the fast path does

@@ -441,6 +441,8 @@ def traffic_metrics(
     yield from gauges(
         hraftd_http_connections=connections, hraftd_watchers=len(watchers)
     )
+    # The reason "stalled" means that a client read nothing for a minute, and
+    # "compacted" that its next changes were already discarded.
     dropped = CounterMetricFamily(
         "hraftd_watchers_dropped",
         "Watchers that were disconnected because they fell too far behind.",
