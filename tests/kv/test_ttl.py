@@ -130,6 +130,6 @@ def test_remaining_ttls_count_down_to_zero(elapsed: int) -> None:
     told = ClockedStore()
     told.put(5000, 2000, "a")
     told.put(5000, None, "b")
-    told.store.estimate_clock = lambda: 5000 + 1000 * elapsed
+    told.store.estimate_clock_with(lambda: 5000 + 1000 * elapsed)
     keys, expected = ["a", "b", "absent"], [max(2 - elapsed, 0), None, None]
     assert told.store.ttls(keys) == [*map(told.store.ttl, keys)] == expected

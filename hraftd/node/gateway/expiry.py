@@ -88,7 +88,7 @@ class Expiry(Service):
         #: Whether a clock entry is in flight.
         self._is_proposing = False
         store.on_clock_advance = self._clock_advanced
-        store.estimate_clock = self._now
+        store.estimate_clock_with(self._now)
         server.admission.stamp_with(self.stamp)
 
     def _now(self) -> int:

@@ -270,6 +270,10 @@ class KeyValueStore:
         """See :func:`.locks.find_locks`. Commands may come between steps."""
         return find_locks(self._contents)
 
+    def estimate_clock_with(self, estimate: Callable[[], int]) -> None:
+        """Let readers see time pass between entries; see :attr:`estimate_clock`."""
+        self.estimate_clock = estimate
+
     def use_clock(self, seconds: Callable[[], float]) -> None:
         """Set the monotonic clock that measures the ages of idempotency keys."""
         self._seconds = seconds
