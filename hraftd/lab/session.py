@@ -11,6 +11,9 @@ Events are kept in three groups with separate limits, so that none displaces ano
 
 Whenever events are dropped, a ``thinned`` event lists their ids. Pages drop the same
 events, and tell the user.
+
+Every tab therefore shows the same history and the same question, even after a reload.
+An open page can still save the session after ``hraftd dev`` has stopped.
 """
 
 from __future__ import annotations

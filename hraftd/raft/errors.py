@@ -45,6 +45,9 @@ class ProtocolViolation(Exception):
     """
     A peer has sent something that no correct server sends.
 
+    Examples are two leaders in one term, or a leader that contradicts a committed
+    entry. The connection to that peer is closed.
+
     This server's log has not been changed.
     """
 

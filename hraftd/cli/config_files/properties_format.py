@@ -1,8 +1,9 @@
 """
 Parses ``.properties`` files by the rules of ``java.util.Properties.load``.
 
-Spring Boot's ``#---`` separates documents. The javaproperties library is not used,
-because it takes quadratic time for a value that is continued over many lines.
+As in Spring Boot, a line ``#---`` or ``!---`` separates documents, unless it continues
+a comment. The javaproperties library is not used, because it takes quadratic time for a
+value that is continued over many lines.
 """
 
 from __future__ import annotations

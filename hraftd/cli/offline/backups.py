@@ -4,6 +4,8 @@ Reads a backup file without a node: ``hraftd inspect``, and the option ``--backu
 A backup's digest covers the whole file, so nothing is printed before all of it has been
 read. Meanwhile the wanted keys go into a temporary SQLite database, which sorts them
 and takes little memory. Only this process can open its file, which ends with it.
+
+That file needs room in ``TMPDIR`` or ``/var/tmp``.
 """
 
 from __future__ import annotations

@@ -3,7 +3,8 @@ Manages a program and its descendants on Windows, using a job object.
 
 Only the guard has a handle to the job, so Windows kills the job if the guard dies.
 
-``docs/reference/programs.rst`` says which arguments of a batch file are refused.
+``cmd.exe`` interprets the arguments of ``.bat`` and ``.cmd`` files, so an argument for
+such a file is refused if it contains a line break or any of ``% ! & | < > ^ "``.
 """
 
 from __future__ import annotations

@@ -14,6 +14,9 @@ If in doubt, an error counts as a proxy's. That is the safe mistake: a 4xx still
 The client retries after a proxy's 408, 421, 425, 429 or 5xx. Once any call has
 succeeded, it also retries after a 404, which some proxies send while the nodes restart.
 Such a 404 is never taken for a missing key.
+
+If the proxies at all addresses reject or redirect a call, the client raises
+``Refused``. It speaks HTTP/1.1, and ignores a proxy's cookies.
 """
 
 from __future__ import annotations

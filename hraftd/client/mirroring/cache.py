@@ -3,6 +3,9 @@ Keeps a mirror's last state on disk, so that the mirror can start during an outa
 
 This module decides when the files (:mod:`hraftd.client.mirroring.files`) change. No
 problem with them is an error, but each is logged, even if logging is not configured.
+
+Processes of one operating system account may share a cache, even for different
+clusters.
 """
 
 from __future__ import annotations

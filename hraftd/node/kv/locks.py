@@ -7,6 +7,9 @@ locks back with their deadlines, and delete those that came with the backup. The
 appends them before any other command (:mod:`hraftd.node.gateway.backups.lock_repair`).
 
 The forms of the keys are those of :mod:`hraftd.client.locking`, in every release.
+
+A lock with a named holder looks like a user's data in a backup. So it comes back until
+its TTL ends, unless a client holds that lock.
 """
 
 from __future__ import annotations

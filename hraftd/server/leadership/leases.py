@@ -24,6 +24,10 @@ The lease also ends when the leader tells another server to start an election, b
 the followers vote for that server at once. Servers running earlier versions of hraftd
 forget on restart that they have heard from a leader, so their responses do not count
 towards a lease.
+
+hraftd does not use the alternative in `LeaseGuard <https://arxiv.org/abs/2512.15659>`__
+(2025), where a new leader is elected at once but delays its first commits. That helps
+only if elections are much shorter than leases.
 """
 
 from __future__ import annotations

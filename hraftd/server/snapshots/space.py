@@ -15,6 +15,10 @@ needs room itself. So it is taken before the log has used up that room, and trai
 entries, which need no snapshot to be freed, are discarded whenever room is short.
 
 None of this is in the paper; dissertation 5.1.2 gives the usual thresholds.
+
+While a snapshot does not fit, the log keeps growing, ``POST /snapshot`` and backups get
+a 503, and a follower declines the leader's snapshot. If even the deletes that would
+make room do not fit into the log, the disk has to be enlarged.
 """
 
 from __future__ import annotations

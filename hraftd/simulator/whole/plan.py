@@ -4,6 +4,9 @@ What a seed chooses: the faults, the operator's actions, and the users' tasks.
 If everything were chosen independently, almost no schedule would have one fault for
 long enough to judge every call, or the same disaster twice. So most plans have a
 *theme*, which narrows the choices.
+
+Some themes check a guarantee of their own. With ``planned work``, for example, restarts
+may not fail a client that never retries.
 """
 
 from __future__ import annotations

@@ -22,7 +22,9 @@ upload, so the restore is completed only if their writes cannot have reached tha
 Otherwise a key's index could fall, and a comparison with an index from before the
 restore could succeed.
 
-``docs/reference/recovery.rst`` says when a node aborts the download of a backup.
+A node aborts the download of a backup if the client reads nothing for a minute, or is
+so slow that the node's log grows too long. The file's checksum then exposes it as
+incomplete.
 
 A restore waits for the clock if it is at most five seconds behind, so two restores in
 quick succession take about two seconds longer.

@@ -16,4 +16,9 @@ disks have synced.
 :mod:`.storage`, :mod:`.synced_log` and :mod:`.damage` examine the nodes' files, and
 :mod:`.quota` the size of their data. :mod:`.comparisons` and :mod:`.flaws` judge the
 nodes' own checks of their replicas.
+
+Some bugs show only within a millisecond, so the checks do not wait for luck. Whenever a
+node grants a vote, acknowledges entries or commits them, they check that a power cut at
+that moment would keep them. After every sync, they check that a node could start from
+the data.
 """
