@@ -38,7 +38,7 @@ def test_node_process_collects_in_full_only_once_it_has_loaded_its_data(
     monkeypatch.setattr(tap, "install_log_signals", Mock())
     monkeypatch.setattr(tap, "exit_on_signal", nullcontext)
     monkeypatch.setattr(tap, "stop_once", Mock())
-    node = tap._NodeService(SETTINGS, reactor, pytest.fail, None)
+    node = tap._NodeService(SETTINGS, reactor, pytest.fail, pytest.fail, None)
     node.startService()
     try:
         reactor.advance(1)

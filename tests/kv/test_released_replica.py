@@ -21,7 +21,11 @@ COMMANDS = 3000
 #: Prints what replicas must agree on after each command, with the code in its folder.
 REPLICA = """
 import sys
-from hraftd.node.kv.store import KeyValueStore
+try:
+    from hraftd.node.kv.store import KeyValueStore
+except ModuleNotFoundError:
+    # 1.4.0 has it here.
+    from hraftd.kv.store import KeyValueStore
 assert sys.modules["hraftd"].__file__.startswith(sys.argv[1])
 store = KeyValueStore()
 for index, line in enumerate(sys.stdin, 1):

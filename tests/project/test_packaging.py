@@ -113,7 +113,7 @@ def test_wheel_contains_only_the_package_and_the_twisted_plugin(
         "hraftd/course/step7.txt",
         "hraftd/course/step8.txt",
         "twisted/plugins/hraftd_plugin.py",
-        *(file.relative_to(ROOT).as_posix() for file in ROOT.glob("hraftd/*/page/*")),
+        *(file.relative_to(ROOT).as_posix() for file in ROOT.glob("hraftd/**/page/*")),
     }
 
 

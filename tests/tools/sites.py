@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import time
 from math import inf
-from random import SystemRandom
+from random import Random
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
@@ -23,6 +23,7 @@ from hraftd.node.gateway.writes.version_gate import VersionGate
 from hraftd.node.member_queries import MemberQueries
 from hraftd.node.web.site import HttpSite, SiteOptions
 from hraftd.server.monitoring.stats import PeerTraffic
+from tests.tools.seeds import SEED
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -83,7 +84,7 @@ def build_gateway(
         "gate": VersionGate(server, store, lambda _: CURRENT),
         "quota_limit": SimpleNamespace(limit=quota_bytes, exempt_bytes=lambda: 0),
         "application": ApplicationSlot(None),
-        "rng": SystemRandom(),
+        "rng": Random(f"{SEED} {server.server_id}"),
         "time_of_day": time.time,
     }
     return Gateway(server, store, clock, **defaults | overrides)

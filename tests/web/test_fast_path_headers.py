@@ -169,7 +169,7 @@ def test_source_code_names_only_known_headers() -> None:
         module = ".".join(path.relative_to(package).with_suffix("").parts)
         if module.removeprefix("web.") in SLOW_ROUTES:
             continue
-        constants = vars(importlib.import_module(f"hraftd.{module}"))
+        constants = vars(importlib.import_module(f"hraftd.node.{module}"))
         for call in ast.walk(ast.parse(path.read_text("utf-8"))):
             match call:
                 case ast.Call(ast.Attribute(attr=name) | ast.Name(id=name), arguments):
