@@ -179,9 +179,18 @@ class History:
         """Return whether a recovered or a new cluster has taken over since."""
         return start.timeline is not self.timeline
 
+    def was_reached(self, index: int, start: Start) -> bool:
+        """
+        Return whether users had seen this index, or a later one, when a call began.
+
+        An empty replacement of the cluster counts from the beginning again until its
+        backup is restored, so this is false for calls that began in that time.
+        """
+        return index <= start.highest and start.time > self._replacing_until
+
     def record_new_index(self, what: object, index: int, start: Start) -> None:
         """Check an index or a token that was issued for a call."""
-        if index <= start.highest and start.time > self._replacing_until:
+        if self.was_reached(index, start):
             details = f"{what} got {index}, after users had seen {start.highest}"
             self._verdict.fail(Promise.INDEXES, details)
         if index >= _INDEX_LIMIT:

@@ -88,7 +88,8 @@ async def _follow(user: User, watch: Watch, watched: Watched, start: Start) -> N
             # A watch may begin before a write that had not been acknowledged.
             if not watched.changes:
                 watched.after = min(watched.after, event.index - 1)
-            if event.index <= start.highest and not user.history.is_undone_since(start):
+            is_old = user.history.was_reached(event.index, start)
+            if is_old and not user.history.is_undone_since(start):
                 details = f"{watched.who} has yielded {event}, from before its start"
                 user.verdict.fail(Promise.WATCHES, details)
             is_expiry = event.kind == "expire"
