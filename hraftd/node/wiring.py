@@ -80,6 +80,8 @@ class NodeEvents(Struct, frozen=True, kw_only=True):
     on_failure: Callable[[str], object]
     #: Called once if the node was removed through etcd's API.
     on_removed: Callable[[], object]
+    #: Called with the writer of a log file as soon as that file is open.
+    on_log_opened: Callable[[LogWriter], object]
 
 
 class NodeParts(Struct, frozen=True, kw_only=True):
@@ -113,7 +115,7 @@ def build_node(
     """
     # What the node takes from its machine.
     prepare_data_directory(settings, system)
-    audit, audit_writer = _open_audit_log(settings, cleanup)
+    audit, audit_writer = _open_audit_log(settings, events, cleanup)
     security = open_security(settings, reactor)
     ports = _choose_ports(settings, security, reactor)
     memory = system.memory_limit()
@@ -296,7 +298,7 @@ def build_node(
 
 
 def _open_audit_log(
-    settings: Settings, cleanup: AsyncExitStack
+    settings: Settings, events: NodeEvents, cleanup: AsyncExitStack
 ) -> tuple[AuditLog, LogWriter] | tuple[None, None]:
     if settings.audit_log is None:
         return None, None
@@ -304,7 +306,8 @@ def _open_audit_log(
     from hraftd.node.logs.audit_file import open_audit_log
 
     audit, writer = open_audit_log(settings.audit_log)
-    cleanup.callback(writer.finish)
+    cleanup.callback(writer.close)
+    events.on_log_opened(writer)
     return audit, writer
 
 

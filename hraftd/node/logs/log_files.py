@@ -135,8 +135,9 @@ class UnseekableFile:
         """Do nothing: a stream cannot be rotated."""
 
     def close(self) -> None:
-        if self._file is not None:
-            self._file.close()
+        file, self._file = self._file, None
+        if file is not None:
+            file.close()
 
 
 def open_log_file(path: Path, max_bytes: int) -> RotatingFile | UnseekableFile:

@@ -188,6 +188,9 @@ class FileOutput(LogOutput):
         else:
             self.reopen()
 
+    def close(self) -> None:
+        self._file.close()
+
 
 class SyslogOutput(LogOutput):
     """Writes the log to syslog, mapping each level to a priority."""

@@ -87,6 +87,9 @@ class LogOutput:
     def rotate(self) -> None:
         """Rename the log file and start a new one, if the destination is a file."""
 
+    def close(self) -> None:
+        """Close the destination, if it is a file. A later write opens it again."""
+
 
 class LogWriter:
     """
@@ -152,6 +155,12 @@ class LogWriter:
         self._wait_budget = WAIT_SECONDS
         self._finishing.set()
         self._wake()
+
+    def close(self) -> None:
+        """Flush the buffer, and close the destination unless a write to it hangs."""
+        self.finish()
+        if self._thread is None or not self._thread.is_alive():
+            self._output.close()
 
     def _wake(self) -> None:
         if self._thread is current_thread():
