@@ -128,6 +128,7 @@ def parse_settings(
     :raises ValueError: for an invalid value.
     """
     options = NodeOptions()
+    flags = {name for name, *_ in options.optFlags}
     words = []
     for name, value in given.items():
         option = name.replace("_", "-")
@@ -137,6 +138,9 @@ def parse_settings(
             value = _with_port(value)
         if isinstance(value, list | tuple):
             value = ",".join(map(str, value)) or None
+        if value is True and option not in flags:
+            # Otherwise the option would take the data directory for its value.
+            raise ValueError(f"{name}= needs a value instead of True")
         if value is True:
             words.append(f"--{option}")
         elif value is not None and value is not False:
