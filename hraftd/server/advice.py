@@ -422,6 +422,16 @@ def describe_old_directory(name: str, where: str) -> str:
     )
 
 
+def advise_old_applicant(name: str, *, has_leader: bool) -> str:
+    """Return what to do about an old data directory that asks to join as a voter."""
+    if not has_leader:
+        return "hraftd status says what to do"
+    return (
+        f"stop that node. If the latest data of {name} is lost, run `hraftd remove "
+        f"{name}` while there is a leader, so that the node can join"
+    )
+
+
 def _old_directory(problem: problems.OldDirectory, spelling: Spelling) -> str:
     name = problem.member
     where = f"the node at the address of {name}"
