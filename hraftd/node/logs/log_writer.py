@@ -116,6 +116,7 @@ class LogWriter:
         self._thread: Thread | None = None
         self._callers_wait = True
         self._wait_budget = WAIT_SECONDS
+        self._is_closing = False
         #: Whether the latest write has failed.
         self._is_failing = False
 
@@ -157,10 +158,9 @@ class LogWriter:
         self._wake()
 
     def close(self) -> None:
-        """Flush the buffer, and close the destination unless a write to it hangs."""
+        """Like :meth:`finish`, but also close the destination after the last line."""
+        self._is_closing = True
         self.finish()
-        if self._thread is None or not self._thread.is_alive():
-            self._output.close()
 
     def _wake(self) -> None:
         if self._thread is current_thread():
@@ -190,6 +190,8 @@ class LogWriter:
                     if self._is_failing:
                         break
             if self._callers_wait:
+                if self._is_closing:
+                    self._output.close()
                 return
             with suppress(Empty):
                 self._wakeups.get(timeout=RETRY_SECONDS if self._is_failing else None)
