@@ -14,9 +14,7 @@ from typing import TYPE_CHECKING
 from hraftd.errors import OutdatedServer
 from hraftd.peers.hello import FloorsRequest
 from hraftd.peers.outbound import NotConnected
-from hraftd.raft.messages import (
-    NO_POSITION,
-)
+from hraftd.raft.messages import NO_POSITION
 from hraftd.server.advice import describe_old_directory
 from hraftd.server.identity.lineage import FORKED
 

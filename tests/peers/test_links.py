@@ -7,9 +7,7 @@ from typing import Any
 from attrs import evolve
 from twisted.internet.address import IPv4Address, IPv6Address
 from twisted.internet.defer import CancelledError, Deferred
-from twisted.internet.interfaces import (
-    IResolutionReceiver,
-)
+from twisted.internet.interfaces import IResolutionReceiver
 from twisted.internet.protocol import Factory, Protocol
 from twisted.logger import LogLevel
 from twisted.protocols import amp

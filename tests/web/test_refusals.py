@@ -34,9 +34,7 @@ from hraftd.node.gateway.forwarding import OnFollower
 from hraftd.node.kv.codec import encode_command
 from hraftd.node.kv.commands import Delete, Set
 from hraftd.raft.configuration import Configuration
-from hraftd.raft.errors import (
-    NotLeader,
-)
+from hraftd.raft.errors import NotLeader
 from hraftd.server.requests.refusals import ERROR_MAPPINGS
 from tests.web import LEADER, OTHER, Answer, ScriptedServer, ask
 from tests.web.refusals import NO_LEADER, NOT_REACHED, REFUSED, UNANSWERED

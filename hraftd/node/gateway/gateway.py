@@ -31,9 +31,7 @@ from hraftd.common.steps import pause, run_in_steps
 from hraftd.common.timeouts import TimeoutQueue, with_timeout
 from hraftd.common.tracebacks import without_traceback
 from hraftd.errors import LeaderUnreachable, Overloaded, Stopped
-from hraftd.interfaces import (
-    ClientRequest,
-)
+from hraftd.interfaces import ClientRequest
 from hraftd.node.gateway import availability
 from hraftd.node.gateway.availability import Need
 from hraftd.node.gateway.cluster_changes import ClusterChanges
