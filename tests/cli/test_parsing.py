@@ -332,11 +332,14 @@ def test_twistd_plugin_help_does_not_list_commands(
 
 
 def imported_by(*arguments: str) -> set[str]:
-    """Return the packages that a command imports."""
+    """Return the packages that a command imports, and the parts of ``hraftd.node``."""
     done = run_line([sys.executable, "-X", "importtime", "-m", "hraftd", *arguments])
     names = re.findall(r"^import time: .*\| +([\w.]+)$", done.stderr, re.M)
     assert "hraftd.cli.command_names" in names
-    return {".".join(name.split(".")[:2]) for name in names}
+    return {
+        ".".join(name.split(".")[: 3 if name.startswith("hraftd.node.") else 2])
+        for name in names
+    }
 
 
 @pytest.mark.slow
@@ -344,7 +347,11 @@ def test_commands_import_only_what_they_use() -> None:
     """Imports account for most of a short command's run time."""
     imported = imported_by("get", "a", "--endpoint", "localhost:1")
     assert "hraftd.client" in imported
-    assert not imported & {"rich", "cryptography", "klein", "sqlite3", "hraftd.node"}
+    assert not imported & {"rich", "cryptography", "klein", "sqlite3", "hraftd.server"}
+    # The command needs only the gateway's limits.
+    assert {it for it in imported if it.startswith("hraftd.node.")} == {
+        "hraftd.node.gateway"
+    }
     for words in (["--version"], ["get", "--help"], ["get"]):
         assert not imported_by(*words) & {"twisted.web", "zope", "hraftd.client"}
 
@@ -356,5 +363,7 @@ def test_help_imports_neither_a_node_nor_a_reactor(word: str) -> None:
     assert {name for name in imported if name.startswith("hraftd.")} == {
         "hraftd.cli",
         "hraftd.common",
+        "hraftd.node",
+        "hraftd.node.options",
     }
     assert not imported & {"asyncio", "attr", "twisted.internet", "zope"}
