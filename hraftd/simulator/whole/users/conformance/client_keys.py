@@ -11,13 +11,14 @@ from attrs import asdict
 from twisted.web.client import Agent
 
 from hraftd import client as api
+from hraftd.client.errors import Compacted
 from hraftd.simulator.whole.users.conformance.client_watch import (
     ModelMirror,
     check_watch,
 )
 from hraftd.simulator.whole.users.conformance.key_model import KeyModel
 from hraftd.simulator.whole.users.conformance.proxy import Proxy
-from hraftd.simulator.whole.users.conformance.rounds import TTLS
+from hraftd.simulator.whole.users.conformance.rounds import TTLS, Inconclusive
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -157,8 +158,14 @@ class _ClientKeys:
         model = self._model
         prefix = self._model.any_prefix()
         if round_.chance(0.4):
-            self._client._session.page_keys = round_.one_of(1, 2, 1000)
-            items = [(one.key, one.value) async for one in self._client.items(prefix)]
+            page_keys = self._client._session.page_keys = round_.one_of(1, 2, 1000)
+            try:
+                items = [(it.key, it.value) async for it in self._client.items(prefix)]
+            except Compacted:
+                # Other users' writes can fill a small undo log between two pages.
+                if len(model.listed(prefix)) < page_keys:
+                    raise
+                raise Inconclusive from None
             expected = [(key, model.keys[key].value) for key in model.listed(prefix)]
             round_.expect(f"the items of {prefix}", items, expected)
             return
