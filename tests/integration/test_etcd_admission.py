@@ -153,15 +153,21 @@ def test_peer_port_admits_only_the_allowed_names(cluster: EtcdCommandCluster) ->
     until_logged("none of the allowed names", nodes[0])
 
 
-def test_first_user_needs_an_unstarted_member_to_be_removed(
+def test_authentication_needs_an_unstarted_member_to_be_removed(
     cluster: EtcdCommandCluster,
 ) -> None:
     until_logged(READY, *(cluster.start(name, scheme="http") for name in "ab"))
-    port, role = cluster.client["a"], {"name": "app"}
+    port = cluster.client["a"]
+    for method, fields in (
+        ("role/add", {"name": "root"}),
+        ("user/add", {"name": "root", "password": "a long enough password"}),
+        ("user/grant", {"user": "root", "role": "root"}),
+    ):
+        assert send(port, f"/v3/auth/{method}", fields)[0] == 200
     for name in "ab":
-        _, refusal = send(cluster.client[name], "/v3/auth/role/add", role)
-        assert "start c, or use etcdctl member remove" in refusal["message"]
+        _, refusal = send(cluster.client[name], "/v3/auth/enable", {})
+        assert "because c may not know that there are users" in refusal["message"]
     members = send(port, "/v3/cluster/member/list", {})[1]["members"]
     [absent] = [it["ID"] for it in members if "clientURLs" not in it]
     assert send(port, "/v3/cluster/member/remove", {"ID": absent})[0] == 200
-    assert send(port, "/v3/auth/role/add", role)[0] == 200
+    assert send(port, "/v3/auth/enable", {})[0] == 200

@@ -68,7 +68,8 @@ def test_node_from_another_cluster_is_refused(processes: ProcessCluster) -> None
     """
     The foreign node runs at an address where the cluster expects a member.
 
-    Both sides log this once, not on every attempt, and neither is harmed.
+    Both sides log this once, not on every attempt, and neither loses data. The foreign
+    node is alone in its cluster, so it stops serving once the other cluster claims it.
     """
     node0 = processes.start("node0")
     node1 = processes.start("node1", join=[node0.http])
@@ -90,8 +91,8 @@ def test_node_from_another_cluster_is_refused(processes: ProcessCluster) -> None
     assert node0.log.count(refusal) == 1
     assert stranger.log.count(refusal) == 1
     assert stranger.status()["cluster"] == theirs
-    assert stranger.leads()
-    assert stranger.get("whose") == "its own"
+    assert stranger.ask("GET", "/key/whose").status == 503
+    assert stranger.ask("GET", "/key/whose?level=none").content == {"whose": "its own"}
     assert node0.get("whose") is None
     # The foreign node also warns that its own cluster has another address for it.
     assert "on record for node1" in stranger.log

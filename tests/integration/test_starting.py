@@ -69,7 +69,8 @@ def test_node_restarted_alone_serves_reads_only_at_level_none(
 
     get = [command("hraftd"), "get", "old", "--endpoint", alone.http]
     options = {"capture_output": True, "text": True, "env": environment({})}
-    asked = subprocess.run([*get, "--timeout", "1s"], check=False, **options)
+    local = ["--level", "local", "--timeout", "1s"]
+    asked = subprocess.run([*get, *local], check=False, **options)
     assert asked.returncode
     assert "has not caught up" in asked.stderr
     insisted = subprocess.run([*get, "--level", "none"], check=False, **options)

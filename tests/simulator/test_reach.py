@@ -43,22 +43,12 @@ def test_one_short_schedule_misses_the_target(
 ) -> None:
     monkeypatch.setattr(reach, "PACKAGES", ("node/gateway",))
     data = ["--data", str(tmp_path / "data")]
-    options = [
-        "--schedules",
-        "1",
-        "--seed",
-        "1",
-        "--seconds",
-        "1",
-        "--only",
-        "none",
-        "--jobs",
-        "2",
-    ]
+    options = ["--schedules", "1", "--seed", "1", "--seconds", "1", "--only", "none"]
+    options += ["--jobs", "2"]
     assert reach.main([*data, *options]) == 1
     table = capsys.readouterr().out
     # One schedule executes between half of the package and the target of 90%.
-    assert re.search(r"^gateway .* [5-8]\d\.\d% .*below 90%$", table, re.M)
+    assert re.search(r"^node/gateway .* [5-8]\d\.\d% .*below 90%$", table, re.M)
     monkeypatch.setattr(reach, "TARGET", 50)
     assert (
         reach.main([*data, "--saved", "--missing", "node/gateway/backups/streaming.py"])
