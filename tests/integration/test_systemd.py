@@ -11,6 +11,7 @@ import os
 import shutil
 import signal
 import subprocess
+import sys
 from configparser import ConfigParser
 from pathlib import Path
 
@@ -57,7 +58,8 @@ _MEANWHILE = {
     "chown -R": f"""
         for i in 0 1 2; do
             ip address add 10.0.0.1$i dev lo
-            echo '{_SETTINGS}' | sed "/ADDR=/s/0.10:/0.1$i:/" >/etc/hraftd/node$i.env
+            echo '{_SETTINGS}' |
+                sed "/ADDR=/s/0.10:/0.1$i:/; s/node0/node$i/" >/etc/hraftd/node$i.env
         done""",
     "systemctl enable --now hraftd@node0": """
         systemctl enable --now hraftd@node1 hraftd@node2""",
@@ -102,6 +104,11 @@ class Machine:
         # Links must not be followed: Wine leaves one to the root directory in build/.
         ignore = shutil.ignore_patterns("venv", "build", ".*")
         shutil.copytree(ROOT, root / "checkout", symlinks=True, ignore=ignore)
+        if sys.base_prefix not in ("/usr", "/usr/local"):
+            # The system's Python may be too old, and a service cannot read home
+            # directories, so install the interpreter that runs the tests.
+            copy = ["cp", "-a", "--remove-destination", f"{sys.base_prefix}/."]
+            subprocess.run([*copy, root / "usr/local"], check=True)
         # There is no other machine.
         copies = root / "usr/local/bin/scp"
         copies.write_text('#!/bin/sh\ncp -rp "$2" "/tmp/${3%%:*}"\n')
@@ -113,6 +120,7 @@ class Machine:
         first = until(lambda: subprocess.run(find, capture_output=True).stdout, "init")
         self._inside = ["nsenter", f"--target={int(first)}", "--all"]
         self.type("systemctl is-active multi-user.target")
+        self.type("ldconfig")
 
     def type(self, line: str, shown: str = "") -> None:
         """Run a command in the checkout until it succeeds and prints ``shown``."""
