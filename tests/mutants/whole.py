@@ -320,6 +320,27 @@ WHOLE_MUTANTS = (
         only="lock holders",
     ),
     _bug(
+        "a restore takes locks from their holders",
+        "node.kv.locks",
+        'dict.fromkeys(former, b"") | held',
+        'dict.fromkeys(former, b"")',
+        only="restore",
+    ),
+    _bug(
+        "a restore brings back the waiters of its backup",
+        "node.kv.locks",
+        "former = {} if is_foreign else",
+        "former = {} if True else",
+        only="restore",
+    ),
+    _bug(
+        "a rebuilt cluster drops the waiters of its backup",
+        "node.kv.locks",
+        "former = {} if is_foreign else",
+        "former = {} if False else",
+        only="replace cluster",
+    ),
+    _bug(
         "a semaphore has one slot too many",
         "client.locking.targets",
         "for number in range(limit))",

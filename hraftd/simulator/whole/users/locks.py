@@ -68,9 +68,12 @@ class Locks:
         """
         Check that the entry after a restore has the locks from before it.
 
-        Besides those, it may have only the backup's locks whose holders have a name.
+        Besides those, it has the backup's locks whose holders have a name. The first
+        backup from another cluster brings all of its holders and waiters along.
         """
-        steps = self._cluster.history.timeline.steps[-3:]
+        timelines = self._cluster.history.timelines
+        timeline = timelines[-1]
+        steps = timeline.steps[-3:]
         if len(steps) < 3 or steps[1].cause is not Cause.RESTORE:
             return
         before, restored, after = (
@@ -81,7 +84,17 @@ class Locks:
             for key, value in restored.items()
             if "/waiting" not in key and value.partition(" ")[2]
         }
-        if (before or restored) and after != named | before:
+        was_rebuilt = any(not it.is_recovered for it in timelines[1:])
+        is_first = all(it.cause is not Cause.RESTORE for it in timeline.steps[1:-2])
+        if not (was_rebuilt and is_first):
+            allowed = [named | before]
+        elif timeline.is_recovered:
+            # The recovery may have lost the restore into the rebuilt cluster.
+            allowed = [named | before, restored | before]
+        else:
+            allowed = [restored | before]
+        # If the restore itself left the right locks, any write may follow it.
+        if restored not in allowed and after not in allowed:
             details = f"a restore has turned the locks {before} into {after}"
             self._cluster.verdict.fail(Promise.LOCKS, details)
 
