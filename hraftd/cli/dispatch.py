@@ -184,6 +184,9 @@ def _describe_error(error: HraftdError, options: Namespace) -> tuple[int, str]:
     """Return the exit status for an error, and a message with advice."""
     # Drop the node's "try again"; the cases below add their own advice.
     text = re.sub("[;,] try again", "", str(error))
+    if "level" in options:
+        # A node names the level as it is written in a URL.
+        text = text.replace("use level=none", "use --level none")
     if text.endswith(OUTAGE_ADVICE):
         return UNAVAILABLE, text.removesuffix(OUTAGE_ADVICE) + _OUTAGE_ADVICE
     match error:
@@ -246,7 +249,8 @@ def _advice_on_rights(options: Namespace) -> str:
 
 
 _OUTAGE_ADVICE = (
-    ". Without a majority, --level local keeps working, but may return old values"
+    ". Without a majority, --level local keeps working on a node that has not "
+    "restarted, but may return old values"
 )
 
 #: Advice on how to authenticate.

@@ -73,6 +73,7 @@ def test_node_restarted_alone_serves_reads_only_at_level_none(
     asked = subprocess.run([*get, *local], check=False, **options)
     assert asked.returncode
     assert "has not caught up" in asked.stderr
+    assert "use --level none" in asked.stderr
     insisted = subprocess.run([*get, "--level", "none"], check=False, **options)
     assert insisted.stdout == "here\n"
 
