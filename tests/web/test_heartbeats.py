@@ -5,6 +5,7 @@ from __future__ import annotations
 from hraftd.node.kv.codec import encode_command
 from hraftd.node.kv.commands import Set
 from hraftd.node.web.watching.heartbeats import HEARTBEAT_SECONDS
+from hraftd.node.web.watching.watcher import Watcher
 from tests.web.watched import Watched
 from tests.web.wires import ASK
 
@@ -38,6 +39,24 @@ class HeartbeatTests(Watched):
         self.settle()
         assert [event.kind for event in stream.received[-2:]] == ["set", "heartbeat"]
         assert stream.place == index
+
+    def test_heartbeat_follows_a_backlog_whose_end_fills_the_send_buffer(self) -> None:
+        before = self.put(a="1")
+        index = self.put(a="2")
+        send_changes = Watcher._send_changes
+
+        def fill_buffer(watcher: Watcher, position: int) -> bool:
+            has_more = send_changes(watcher, position)
+            watcher.pauseProducing()
+            return has_more
+
+        self.patch(Watcher, "_send_changes", fill_buffer)
+        stream = self.watch(f"/watch?after={before}", ASK)
+        assert stream.received[-1].kind == "set"
+        [watcher] = self.watchers._all
+        watcher.resumeProducing()
+        self.settle(HEARTBEAT_SECONDS / 10)
+        assert (stream.received[-1].kind, stream.place) == ("heartbeat", index)
 
     def test_watchers_share_one_timer_that_ends_with_the_last_of_them(self) -> None:
         streams = [self.watch(f"/watch?prefix={n}", ASK) for n in range(5)]

@@ -146,6 +146,12 @@ class HeartbeatWatcher(Watcher):
         # Going through twisted.web and the reactor would cost three times as much.
         self._output.send(_heartbeat(index, staleness, self.request.chunked))
 
+    def resumeProducing(self) -> None:
+        super().resumeProducing()
+        if self._is_catching_up and self.position is None:
+            # The end of the backlog filled the buffer, so its heartbeat is still due.
+            self._watchers.enqueue(self)
+
     def stopProducing(self) -> None:
         super().stopProducing()
         self._heartbeats.remove(self)
