@@ -71,14 +71,14 @@ _MEANWHILE = {
         /opt/hraftd/bin/python -c '{_PROGRAM}'""",
     "hraftd remove": "rm -r /var/lib/hraftd/node2",
     # The next release is this one under another number.
-    "mkdir /opt/hraftd-1.5.0": """
+    "mkdir /opt/hraftd-2.1.0": """
         sed -i 's/^__version__ = .*/__version__ = "1.99.0"/' hraftd/__init__.py""",
     # The test skipped the dependencies, which are slow to install a second time.
-    "ln -sfT /opt/hraftd-1.5.0": """
-        cd /opt/hraftd-1.4.0
+    "ln -sfT /opt/hraftd-2.1.0": """
+        cd /opt/hraftd-2.0.0
         for each in lib/*/site-packages/*; do
             case $each in */hraftd*) continue;; esac
-            cp -rlu "$each" "../hraftd-1.5.0/${each%/*}"
+            cp -rlu "$each" "../hraftd-2.1.0/${each%/*}"
         done""",
     "systemctl stop hraftd@node0": "systemctl stop hraftd@node1 hraftd@node2",
 }
