@@ -12,8 +12,9 @@ Each data directory belongs to node0, the only member of its cluster. The archiv
     a snapshot nor a command, so only its past configurations show that it has formed.
 ``remote/``, ``remote.backup``
     A member that replicates ``inventory.RemoteInventory``, as a crash would leave it.
-    Its snapshot, which is also the backup, has remote calls both in a checkpoint and in
-    later entries. The log after it has more of them.
+    Its snapshot has remote calls both in a checkpoint and in later entries. The log
+    after it has more of them. Up to 1.4.0, the backup is that snapshot. From 2.0.0 on,
+    it has all the calls in its checkpoint, without any outcome except ``None``.
 ``expected.json``
     What clients saw in each of these, under its name: the id of the ``cluster``, or the
     replicated ``object`` and the remote ``calls`` with their responses.
@@ -29,7 +30,7 @@ from tempfile import TemporaryDirectory
 
 import msgspec
 from inventory import RemoteInventory
-from make_formats import ENVIRONMENT, ask, journal_in
+from make_formats import ENVIRONMENT, ask, take_checkpoint
 
 from hraftd.replicated import Member
 from tests.tools.nodes import NodeProcess, ProcessCluster, ask_leader
@@ -87,26 +88,18 @@ def make_remote(scratch, folder):
     node = NodeProcess(scratch / "member", "node0")
     options = {"haddr": node.http, "raddr": node.raft, "snapshot_trailing": 1}
     with Member(RemoteInventory, id=node.id, data=node.data_dir, **options) as member:
-
-        def backup():
-            return ask(node, "GET", "/backup").body
-
-        def seen():
-            state = json.loads(member.read(msgspec.json.encode))
-            return {"object": state, "calls": list(calls)}
-
         member.call(RemoteInventory.issue)
         calls = call_remotely(node, "in the checkpoint")
-        end = journal_in(backup()).end
-        until(lambda: journal_in(backup()).start >= end, "there is a checkpoint")
+        take_checkpoint(node)
         calls += call_remotely(node, "after the checkpoint")
-        (folder / "remote.backup").write_bytes(backup())
-        expected = {"remote.backup": seen()}
+        ask(node, "POST", "/snapshot")
         calls += call_remotely(node, "in the log")
-        expected["remote"] = seen()
         # A member that stops cleanly would take another checkpoint.
         shutil.copytree(node.data_dir, folder / "remote")
-    return expected
+        (folder / "remote.backup").write_bytes(ask(node, "GET", "/backup").body)
+        state = json.loads(member.read(msgspec.json.encode))
+    seen = {"object": state, "calls": calls}
+    return {"remote": seen, "remote.backup": seen}
 
 
 def main():

@@ -22,8 +22,9 @@ node0, the only member of its cluster. The archive holds:
     summarizes the log from before.
 ``journal/``, ``journal.backup``
     The data directory of a member that replicates ``inventory.Inventory``. Its snapshot
-    of format 5, which is also the backup, has a checkpoint and later entries. The log
-    after it has the command M.
+    of format 5 has a checkpoint and later entries, and the log after it has the command
+    M. Up to 1.4.0, the backup is that snapshot. From 2.0.0 on, a backup begins by
+    taking a checkpoint, so it has no later calls.
 ``expected.json``
     What clients saw in each of these, under its name: see :func:`contents`. For the
     journal, that is the replicated ``object``, the ``keys`` and the ``index``.
@@ -46,8 +47,6 @@ import msgspec
 from inventory import Article, Inventory, Unit
 
 import hraftd
-from hraftd.node.gateway.backups.backup_file import BackupReader
-from hraftd.node.kv.store import KeyValueStore
 from hraftd.replicated import Member
 from tests.tools.etcd_json import call, prefix
 from tests.tools.nodes import NodeProcess, ProcessCluster
@@ -266,13 +265,9 @@ def make_keys(processes, folder):
     return expected
 
 
-def journal_in(backup):
-    store = KeyValueStore()
-    restoration = store.restore()
-    for piece in BackupReader().feed(backup):
-        restoration.add(piece)
-    restoration.finish()
-    return store.journal
+def take_checkpoint(node):
+    """Make a member replace all the calls so far with a checkpoint."""
+    ask(node, "GET", "/backup")
 
 
 def call_all_commands(member, name):
@@ -314,15 +309,15 @@ def make_journal(scratch, folder):
         ask(node, "POST", "/restore", backup())
         member.read(lambda _: None)
         call_all_commands(member, "in the checkpoint")
-        end = journal_in(backup()).end
-        until(lambda: journal_in(backup()).start >= end, "there is a checkpoint")
+        take_checkpoint(node)
         call_all_commands(member, "after the checkpoint")
-        (folder / "journal.backup").write_bytes(backup())
-        expected = {"journal.backup": seen()}
+        ask(node, "POST", "/snapshot")
         call_all_commands(member, "in the log")
-        expected["journal"] = seen()
+        expected = {"journal": seen()}
         # From 0.5.0 on, a member that stops cleanly takes another checkpoint.
         shutil.copytree(node.data_dir, folder / "journal")
+        (folder / "journal.backup").write_bytes(backup())
+        expected["journal.backup"] = seen()
     return expected
 
 

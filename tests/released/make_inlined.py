@@ -1,7 +1,7 @@
 """
 Makes ``inlined.zip``: a checkpoint in the form that only 0.6.0 to 1.4.0 write.
 
-Run it like ``make_formats.py``, in a checkout of one of those versions::
+Run it like ``make_formats.py``, in a checkout of 1.4.0::
 
     PYTHONPATH=. python .../tests/released/make_inlined.py .../tests/released/VERSION
 
@@ -21,13 +21,24 @@ from datetime import UTC, datetime, time
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
+from hraftd.gateway.backups.backup_file import BackupReader
+from hraftd.kv.store import KeyValueStore
 from inventory import Calendar
-from make_formats import ask, journal_in
+from make_formats import ask
 from make_zones import MANY
 
 from hraftd.replicated import Member
 from tests.tools.nodes import NodeProcess
 from tests.tools.processes import until
+
+
+def journal_in(backup):
+    store = KeyValueStore()
+    restoration = store.restore()
+    for piece in BackupReader().feed(backup):
+        restoration.add(piece)
+    restoration.finish()
+    return store.journal
 
 
 def make_backup(scratch, folder):

@@ -9,9 +9,10 @@ The archive holds:
 
 ``zoned/``, ``zoned.backup``
     The only member of a cluster that replicates ``inventory.Calendar``, as a crash
-    would leave it. Its snapshot, which is also the backup, has a checkpoint and later
-    entries of format 3, with every kind of time zone. The log after it has more such
-    entries. The data also has checksums by path, and fingerprints of the class's code.
+    would leave it. Its snapshot has a checkpoint and later entries of format 3, with
+    every kind of time zone. The log after it has more such entries. The data also has
+    checksums by path, and fingerprints of the class's code. Up to 1.4.0, the backup is
+    that snapshot. From 2.0.0 on, it has all the calls in its checkpoint.
 ``expected.json``
     The ``repr`` of the object in each of these, under its name. Unlike ``==``, it shows
     zones and folds.
@@ -26,11 +27,10 @@ from tempfile import TemporaryDirectory
 from zoneinfo import ZoneInfo
 
 from inventory import Calendar
-from make_formats import ask, journal_in
+from make_formats import ask, take_checkpoint
 
 from hraftd.replicated import Member
 from tests.tools.nodes import NodeProcess
-from tests.tools.processes import until
 
 ZONES = (
     *(None, UTC, ZoneInfo("Europe/Berlin")),
@@ -58,21 +58,16 @@ def make_zoned(scratch, folder):
     node = NodeProcess(scratch / "member", "node0")
     options = {"haddr": node.http, "raddr": node.raft, "snapshot_trailing": 1}
     with Member(Calendar, id=node.id, data=node.data_dir, **options) as member:
-
-        def backup():
-            return ask(node, "GET", "/backup").body
-
         plan(member, "in the checkpoint", MANY)
-        end = journal_in(backup()).end
-        until(lambda: journal_in(backup()).start >= end, "there is a checkpoint")
+        take_checkpoint(node)
         plan(member, "after the checkpoint", 2 * len(ZONES))
-        (folder / "zoned.backup").write_bytes(backup())
-        expected = {"zoned.backup": member.read(repr)}
+        ask(node, "POST", "/snapshot")
         plan(member, "in the log", 2 * len(ZONES))
-        expected["zoned"] = member.read(repr)
         # A member that stops cleanly would take another checkpoint.
         shutil.copytree(node.data_dir, folder / "zoned")
-    return expected
+        (folder / "zoned.backup").write_bytes(ask(node, "GET", "/backup").body)
+        seen = member.read(repr)
+    return {"zoned": seen, "zoned.backup": seen}
 
 
 def main():

@@ -10,6 +10,7 @@ import pytest
 from hraftd.node.gateway.backups.backup_file import BackupReader
 from hraftd.node.kv.store import KeyValueStore
 from hraftd.replicated import Member
+from tests.integration.releases import before
 from tests.released.inventory import Inventory
 from tests.tools.disks import reload
 from tests.tools.nodes import NodeProcess
@@ -23,6 +24,15 @@ if TYPE_CHECKING:
 def expected(path: Path) -> dict[str, Any]:
     """Return what the released version's clients saw in a directory or a backup."""
     return json.loads(path.with_name("expected.json").read_text("utf-8"))[path.name]
+
+
+def is_redacted(path: Path) -> bool:
+    """
+    Return whether this is a backup of a release from 2.0.0 on.
+
+    Its checkpoint includes every call, and lacks their outcomes, except for ``None``.
+    """
+    return path.is_file() and path.parent.name not in before("2.0.0")
 
 
 def chunks_of(path: Path) -> list[bytes]:

@@ -22,6 +22,7 @@ from tests.released.stored import (
     chunks_of,
     commands_of,
     expected,
+    is_redacted,
     load,
     member_at,
     node,
@@ -42,9 +43,10 @@ ARCHIVES = sorted(Path(__file__).parent.glob("*/clusters.zip"))
 
 @pytest.fixture(params=ARCHIVES, ids=lambda archive: archive.parent.name)
 def data(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
-    """Return a folder with all the data that a version left."""
-    shutil.unpack_archive(request.param, tmp_path / "data")
-    return tmp_path / "data"
+    """Return a folder, named after a version, with all the data that it left."""
+    folder = tmp_path / request.param.parent.name
+    shutil.unpack_archive(request.param, folder)
+    return folder
 
 
 # What the archives contain.
@@ -71,7 +73,8 @@ def test_journal_has_remote_calls_in_format_2_and_a_manifest(
     assert b"in the checkpoint" in checkpoint
     remote = b"".join(entry for entry in journal.entries if entry[0] == 2)
     assert b"in the checkpoint" not in remote
-    assert b"after the checkpoint" in remote
+    later_calls = checkpoint if is_redacted(data / name) else remote
+    assert b"after the checkpoint" in later_calls
 
 
 @pytest.mark.medium
@@ -101,12 +104,16 @@ def call(node: NodeProcess, path: str, body: str, token: str) -> tuple[int, Any]
 
 
 def assert_recognises_calls(
-    member: Member[RemoteInventory], node: NodeProcess, seen: dict[str, Any]
+    member: Member[RemoteInventory], node: NodeProcess, source: Path
 ) -> None:
-    """Check that retries get their first responses, and that only a new call runs."""
+    """Check that retries get the responses that were stored, and never run again."""
+    seen = expected(source)
     assert json.loads(member.read(msgspec.json.encode)) == seen["object"]
     for path, body, token, status, first in seen["calls"]:
         status_now, content = call(node, path, body, token)
+        if is_redacted(source) and first != {"result": None}:
+            assert (status_now, content["code"]) == (504, "outcome_unknown")
+            continue
         assert status_now == status
         # A later release may add fields.
         assert {field: content[field] for field in first} == first
@@ -121,7 +128,7 @@ def test_member_recognises_retried_remote_calls_from_a_released_journal(
 ) -> None:
     (data / "remote").rename(node.data_dir)
     with member_at(node, RemoteInventory) as member:
-        assert_recognises_calls(member, node, expected(data / "remote"))
+        assert_recognises_calls(member, node, data / "remote")
 
 
 @pytest.mark.slow
@@ -133,4 +140,4 @@ def test_member_recognises_retried_remote_calls_from_a_released_backup(
         member.call(RemoteInventory.issue)
         answer = node.ask("POST", "/restore?allow_other_cluster", backup.read_bytes())
         assert answer.status == 200, answer
-        assert_recognises_calls(member, node, expected(backup))
+        assert_recognises_calls(member, node, backup)

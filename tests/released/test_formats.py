@@ -29,6 +29,7 @@ from tests.released.stored import (
     chunks_of,
     commands_of,
     expected,
+    is_redacted,
     listing,
     load,
     member_at,
@@ -60,9 +61,10 @@ TTL_TOLERANCE = 3600
 
 @pytest.fixture(params=ARCHIVES, ids=lambda archive: archive.parent.name)
 def data(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
-    """Return a folder with all the data that a version left."""
-    shutil.unpack_archive(request.param, tmp_path / "data")
-    return tmp_path / "data"
+    """Return a folder, named after a version, with all the data that it left."""
+    folder = tmp_path / request.param.parent.name
+    shutil.unpack_archive(request.param, folder)
+    return folder
 
 
 def bodies_of(directory: Path, letter: bytes) -> list[Any]:
@@ -144,7 +146,8 @@ def test_journal_has_a_checkpoint_and_later_entries(data: Path, name: str) -> No
     checkpoint, entries = b"".join(journal.checkpoint), b"".join(journal.entries)
     assert b"in the checkpoint" in checkpoint
     assert b"in the checkpoint" not in entries
-    assert b"after the checkpoint" in entries
+    later_calls = checkpoint if is_redacted(data / name) else entries
+    assert b"after the checkpoint" in later_calls
 
 
 @pytest.mark.medium

@@ -25,6 +25,7 @@ from tests.released.stored import (
     chunks_of,
     commands_of,
     expected,
+    is_redacted,
     load,
     member_at,
     node,
@@ -42,9 +43,10 @@ NAMES = "zoned", "zoned.backup"
 
 @pytest.fixture(params=ARCHIVES, ids=lambda archive: archive.parent.name)
 def data(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
-    """Return a folder with all the data that a version left."""
-    shutil.unpack_archive(request.param, tmp_path / "data")
-    return tmp_path / "data"
+    """Return a folder, named after a version, with all the data that it left."""
+    folder = tmp_path / request.param.parent.name
+    shutil.unpack_archive(request.param, folder)
+    return folder
 
 
 def items_in(description: str) -> list[str]:
@@ -63,9 +65,10 @@ def test_journal_has_format_3_and_fingerprints(data: Path, name: str) -> None:
     assert journal.checkpoint[0][1] == 3
     checkpoint = b"".join(journal.checkpoint)
     assert b"source-1 " in checkpoint
-    assert b"after the checkpoint" not in checkpoint
     zoned = b"".join(entry for entry in journal.entries if entry[0] == 3)
-    assert b"after the checkpoint" in zoned
+    is_complete = is_redacted(data / name)
+    assert (b"after the checkpoint" in checkpoint) == is_complete
+    assert (b"after the checkpoint" in zoned) != is_complete
 
 
 @pytest.mark.medium
