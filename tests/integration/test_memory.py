@@ -39,7 +39,7 @@ pytestmark = [
 #: The manual's least memory.
 LEAST = 384 * MIB
 
-#: Seconds for a restore, or for catching up, on a busy machine.
+#: Seconds for a start with much data, a restore, or catching up, on a busy machine.
 PATIENCE = 300
 
 
@@ -71,7 +71,7 @@ def test_node_that_was_killed_with_a_long_log_starts_in_little_memory(
         node.kill()
 
     during_stalled_backup(node, write_and_kill)
-    until_caught_up([node.start()])
+    until_caught_up([node.start(PATIENCE)])
     assert node.get("large/0") == "x" * 100_000
     assert memory_of(node) < LEAST / 2
 
@@ -99,7 +99,7 @@ class Peaks:
             yield
         finally:
             timer.join()
-        node.start()
+        node.start(PATIENCE)
 
     def check(self, after: str) -> None:
         until_caught_up(self._nodes, PATIENCE)
@@ -144,7 +144,7 @@ def test_aged_cluster_stays_within_its_memory(
 
     with lagging.suspended():
         during_stalled_backup(leader, write_and_kill)
-    leader.start()
+    leader.start(PATIENCE)
     peaks.check("a start with a long log")
 
     with lagging.suspended():

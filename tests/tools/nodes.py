@@ -126,15 +126,17 @@ class NodeProcess(Program):
 
     # Starting and stopping.
 
-    def start(self) -> NodeProcess:
+    def start(self, seconds: float = DEADLINE) -> NodeProcess:
         """Start a process, and wait until it answers."""
-        until(self._has_started, f"{self.id} finds its ports free")
+        until(lambda: self._has_started(seconds), f"{self.id} finds its ports free")
         return self
 
-    def _has_started(self) -> bool:
+    def _has_started(self, seconds: float) -> bool:
         before = len(self.log)
         self.launch()
-        until(lambda: self.answers() or not self.is_running, f"{self.id} is up")
+        until(
+            lambda: self.answers() or not self.is_running, f"{self.id} is up", seconds
+        )
         if self.answers():
             return True
         # Another program took the port first, or Windows has not yet ended a killed

@@ -381,11 +381,16 @@ ALONE = [
 ]
 
 
+#: In one test, these requests would exceed the time limit on a slow machine.
+PARTS = 4
+
+
 @pytest.mark.medium
-def test_fast_path_matches_twisted_web_for_each_sample_request() -> None:
+@pytest.mark.parametrize("part", range(PARTS))
+def test_fast_path_matches_twisted_web_for_each_sample_request(part: int) -> None:
     """Each request that the conversations are built from is sent twice."""
     script = SCRIPTS["applied"]
-    for request in ALONE:
+    for request in ALONE[part::PARTS]:
         pair = Stage(script, fast_path=True), Stage(script, fast_path=False)
         compare(*pair, [Step(request, 2), Step(request, 2), Step(get(b"foo"), 2)])
 
