@@ -34,6 +34,10 @@ _DENIALS = 3, 7, 16
 #: A connection lasts long enough for its node to be cut off and to miss a revocation.
 _GRPC_CALLS = 12
 
+#: The listing of a new node before it has reached a member. That node cannot know of
+#: any users, but it has nothing to reveal either.
+_NO_STATE = {"index": 0, "keys": [], "more": False}
+
 
 def base64(text: str) -> str:
     return b64encode(text.encode()).decode()
@@ -139,7 +143,9 @@ class Intruder:
             )
         )
         response = await ask(self._user, host, line, header, fields)
-        if response is not None and (response.status == 200 or is_denial(response)):
+        if response is None or response.content == _NO_STATE:
+            return
+        if response.status == 200 or is_denial(response):
             what = f"{line} {key} at {host}"
             self._judge(what, began, credentials, need, response.status == 200)
 
