@@ -37,6 +37,7 @@ RELEASED = {
     "1.2.0": "951d490b",
     "1.3.0": "f2377345",
     "1.4.0": "bf526ada",
+    "2.0.0": "bad1cbff",
 }
 
 #: The newest release before this version, which may itself be a release.
