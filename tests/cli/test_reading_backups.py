@@ -84,6 +84,16 @@ def test_options_that_need_a_cluster_are_refused(backup: Path, option: str) -> N
     assert run("get", "apple", "--backup", backup, option) == (USAGE, "")
 
 
+@pytest.mark.parametrize("command", [("list", "--backup"), ("inspect",)])
+def test_backup_that_cannot_be_read_is_an_error_and_not_an_empty_store(
+    command: tuple[str, ...], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    assert run(*command, tmp_path / "missing") == (FAILED, "")
+    assert run(*command, tmp_path) == (FAILED, "")
+    monkeypatch.setattr("sys.stdin", None)
+    assert run(*command, "-") == (USAGE, "")
+
+
 def test_inspect_counts_keys_and_bytes_by_prefix(backup: Path) -> None:
     in_db = len("app/db/hosthapp/db/pört1\0".encode())
     others = len("app/namen")

@@ -55,6 +55,16 @@ class RevisionTests(WithNode):
         assert before < floor == self.revision_of("lease/revoke", ID=7)
         assert len(self.node.store) == keys
 
+    def test_floor_counts_only_above_the_index_that_an_older_release_reported(
+        self,
+    ) -> None:
+        store, floor, applied = KeyValueStore(), 91, 99
+        store.apply(floor, encode_command(Delete("etcd/floor")))
+        store.history.revisions.require_minimum(floor - 1)
+        assert store.history.etcd_revision(applied) == floor
+        store.history.revisions.require_minimum(floor)
+        assert store.history.etcd_revision(applied) == applied
+
     def test_need_for_a_floor_reaches_other_nodes_by_log_and_by_snapshot(self) -> None:
         self.node.gateway.history.revisions.require_minimum(0)
         raise_revision(self.node.gateway)
