@@ -17,9 +17,9 @@ from twisted.internet.defer import Deferred, succeed
 from hraftd.clock import steady_seconds
 from hraftd.common.markers import MarkerFile
 from hraftd.interfaces import StorageError
-from hraftd.node.etcd_api.fallbacks.lease_sweeper import LeaseSweeper
-from hraftd.node.etcd_api.fallbacks.minimum_revision import MinimumRevision
 from hraftd.node.etcd_api.loading import load_etcd_api
+from hraftd.node.etcd_api.old_data.lease_sweeper import LeaseSweeper
+from hraftd.node.etcd_api.old_data.minimum_revision import MinimumRevision
 from hraftd.node.etcd_startup.data_directory import prepare_data_directory
 from hraftd.node.etcd_startup.removal import RemovalCheck
 from hraftd.node.etcd_startup.undone_restore import watch_for_undone_restore

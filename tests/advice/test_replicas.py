@@ -417,7 +417,7 @@ def test_voter_that_was_down_ends_a_halt(hosts: Hosts) -> None:
 def test_difference_between_two_releases_halts_nobody(
     hosts: Hosts, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    older = CURRENT._replace(release="1.4.0")
+    older = CURRENT._replace(release="2.0.0")
     monkeypatch.setattr(PeerLinks, "last_version", lambda *_: older)
     nodes = hosts.cluster("ab")
     corrupt(hosts, nodes[1])

@@ -218,17 +218,6 @@ def test_mirror_says_when_it_is_not_current() -> None:
     assert not mirror.is_current
 
 
-def test_mirror_at_an_older_node_is_current_only_while_it_is_connected() -> None:
-    world = World(A)
-    mirror = started_mirror(world, HEAD + chunk(b"id: 1\n\n"))
-    world.pass_time(2 * BOUND)
-    assert mirror.is_current
-    del world.network.sites[A]
-    world[A].open[0].say("lost")
-    world.pass_time()
-    assert not mirror.is_current
-
-
 def test_heartbeats_that_waited_for_a_slow_callback_do_not_count_as_news() -> None:
     world = World(A)
     mirror = started_mirror(world)

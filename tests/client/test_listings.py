@@ -17,28 +17,12 @@ OLD = dict.fromkeys(KEYS, "old")
 class ListedCluster(MirroredCluster):
     """A cluster with a listing of which one page has been read."""
 
-    def __init__(self, old_nodes: str = "", level=None) -> None:
+    def __init__(self, level=None) -> None:
         super().__init__()
         self.client._session.page_keys = 2
-        self.act_as_old_nodes({member(name).http for name in old_nodes})
         self.commit(Set(tuple(OLD.items())))
         self.items = self.client.items("p/", level=level)
         self.first = self.result_of(anext(self.items))
-
-    def act_as_old_nodes(self, addresses: set[str]) -> None:
-        """Make nodes reject ``at``, and omit their cluster, as 1.4.0 does."""
-        connections = self.client._session.connections
-        exchange = connections.exchange
-
-        async def exchange_with_old_node(address, request, *rest):
-            if address not in addresses or request.path != "/key":
-                return await exchange(address, request, *rest)
-            query = {"unknown": ""} if "at" in request.query else request.query
-            reply = await exchange(address, evolve(request, query=query), *rest)
-            content = {k: v for k, v in reply.content.items() if k != "cluster"}
-            return evolve(reply, content=content)
-
-        connections.exchange = exchange_with_old_node
 
     def commit(self, command: Set | Delete) -> None:
         self.write(command)
@@ -111,16 +95,3 @@ def test_page_of_another_cluster_is_not_continued(change) -> None:
     with pytest.raises(Compacted) as caught:
         world.result_of(world.client.list(at=evolve(first, **change)))
     assert caught.value.code == "unknown_index"
-
-
-@pytest.mark.parametrize("old_nodes", ["a", "ab", "abc"])
-@pytest.mark.parametrize("changed", ["elsewhere", KEYS[0], KEYS[-1]])
-def test_old_nodes_never_give_a_mixed_result(old_nodes, changed) -> None:
-    world = ListedCluster(old_nodes)
-    world.commit(Set((("elsewhere", ""),)))
-    world.commit(Delete(changed))
-    if old_nodes == "abc" and changed == KEYS[-1]:
-        with pytest.raises(Compacted, match="upgrade the nodes"):
-            world.finish()
-    else:
-        assert world.finish() == OLD

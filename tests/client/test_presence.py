@@ -218,19 +218,17 @@ EXPIRED = FakeResponse(200, {"index": 3, "ran": "else", "results": [{"value": No
 
 
 @pytest.mark.parametrize("ttl", [1, 30])
-@pytest.mark.parametrize("status", [409, 403])
-def test_refused_renewal_is_retried_soon_as_a_write_if_a_member_may_be_old(
-    status: int, ttl: float, caplog: pytest.LogCaptureFixture
+def test_refused_renewal_is_retried_soon(
+    ttl: float, caplog: pytest.LogCaptureFixture
 ) -> None:
     world = World(A)
     world[A].script.append(renewed_at(2))
-    world[A].otherwise = FakeResponse(status, {"error": "refused"})
+    world[A].otherwise = FakeResponse(403, {"error": "refused"})
     take(world, world.client.present("k", "v", ttl))
     world.until(lambda: "could not renew" in caplog.text)
     before, retries, pause = len(world.asked), 4, min(0.5, ttl / 3)
     world.pass_time((retries + 0.5) * pause, step=0.01)
-    is_write = [b'"expire"' not in asked.body for asked in world.asked[before:]]
-    assert is_write == [status == 409] * retries
+    assert len(world.asked) == before + retries
     assert caplog.text.count("could not renew") == 1
 
 

@@ -117,18 +117,6 @@ def test_watch_keeps_only_the_latest_progress_notification() -> None:
     assert watch.index == 999
 
 
-def test_watch_is_patient_with_an_older_node_that_sends_no_heartbeats() -> None:
-    """Its connection is dropped only if it carries not even a progress event."""
-    world = World(A, B)
-    world[A].otherwise = world[B].otherwise = HEAD
-    watched(world, after=1)
-    world.pass_time(39.0)
-    assert not world[B].asked
-    world.pass_time(2.0)
-    assert world[B].asked
-    assert not world[A].open
-
-
 def test_watch_raises_compacted_when_its_history_is_gone() -> None:
     """The node sends 410, or a ``compacted`` event; the program must read again."""
     world = World(A)

@@ -25,4 +25,4 @@ def test_development_version_has_the_features_of_its_release() -> None:
 
 def test_refusal_repeats_only_the_numbers_of_a_release() -> None:
     message = unsupported_release("n2", "1.2.0\x1b[2J")
-    assert message.startswith("n2 runs hraftd 1.2.0; upgrade it to 1.4.0 first")
+    assert message.startswith("n2 runs hraftd 1.2.0; upgrade it to 2.0.0 first")

@@ -9,7 +9,7 @@ from typing import Any
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
-from hraftd.node.etcd_api.fallbacks.lease_sweeper import LeaseSweeper
+from hraftd.node.etcd_api.old_data.lease_sweeper import LeaseSweeper
 from hraftd.node.gateway.expiry import Expiry
 from tests.web import Answer, Browser, OneNode
 from tests.web.streams import Stream

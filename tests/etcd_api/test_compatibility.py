@@ -9,6 +9,8 @@ import pytest
 
 from hraftd.common.tuning import Tuning
 from hraftd.node.kv.commands import Set
+from hraftd.node.kv.etcd.commands import EtcdCommand
+from hraftd.node.kv.etcd.requests import Compare, Txn
 from tests.etcd_api import WithNode, b64, kv
 from tests.tools.grpc_codes import Code
 
@@ -28,7 +30,6 @@ class CompatibilityTests(WithNode):
         assert self.ask("kv/put", key=A, lease="-5").code == 404
         assert self.ask("lease/revoke", ID="-5").code == 404
         assert self.response_to("lease/timetolive", ID="-5")["TTL"] == "-1"
-        assert self.node.store.version < 5
 
     def test_negative_lease_id_matters_only_in_the_branch_that_runs(self) -> None:
         puts = [{"request_put": kv("a", lease="-5")}]
@@ -48,14 +49,16 @@ class CompatibilityTests(WithNode):
 
     def test_stored_negative_lease_is_applied_as_in_0_7_0_until_version_5(self) -> None:
         value = "3 4 -5 text\nv"
-        compare = [{"key": A, "target": "VALUE", "value": b64(value)}]
         self.node.gateway.write(Set((("etcd/key/a", value),)))
-        txn = {"compare": compare, "success": [{"request_put": kv("a")}]}
-        assert self.response_to("kv/txn", **txn)["succeeded"]
+        # An entry of an old log, which no version raises beforehand.
+        compare = Compare(b"a", target="VALUE", value=value.encode())
+        written = self.node.gateway.write(EtcdCommand(txn=Txn((compare,))))
+        self.browser.finish_steps()
+        assert not self.successResultOf(written).result.ran_else
 
     @pytest.mark.medium
-    def test_only_a_delete_above_the_old_limit_requires_version_5(self) -> None:
-        for count, version in (100, 4), (41_000, 5):
+    def test_delete_may_exceed_the_limit_of_wire_version_4(self) -> None:
+        for count in 100, 41_000:
             pairs = tuple((f"etcd/key/a{number}", "") for number in range(count))
             self.node.gateway.write(Set(pairs))
             self.browser.finish_steps()
@@ -64,19 +67,6 @@ class CompatibilityTests(WithNode):
                 self.clock.advance(0.001)
                 self.browser.network.settle()
             assert self.successResultOf(deleting).json["deleted"] == str(count)
-            assert self.node.store.version == version
-
-    @pytest.mark.medium
-    def test_request_that_stays_refused_does_not_require_version_5(self) -> None:
-        self.node.gateway.write(Set(tuple((f"etcd/key/a{n}", "") for n in range(999))))
-        compare = {"key": A, "range_end": b64("b"), "result": "GREATER"}
-        delete = {"request_delete_range": {"key": b64("x"), "range_end": b64("y")}}
-        running = self.begin("kv/txn", compare=[compare] * 110, success=[delete])
-        while not running.called:
-            self.clock.advance(0.001)
-            self.browser.network.settle()
-        assert self.successResultOf(running).code == 413
-        assert self.node.store.version == 4
 
     def test_unknown_fields_are_ignored_at_any_depth(self) -> None:
         put = {"requestPut": kv("a", colour={"key": 1}), "size": []}

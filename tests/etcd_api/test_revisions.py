@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from hraftd.common.tuning import Tuning
-from hraftd.node.etcd_api.fallbacks.minimum_revision import raise_revision
+from hraftd.node.etcd_api.old_data.minimum_revision import raise_revision
 from hraftd.node.kv.codec import encode_command
 from hraftd.node.kv.commands import Delete, Set, Timestamped
 from hraftd.node.kv.etcd.commands import EtcdCommand

@@ -162,6 +162,7 @@ class WatchTests(WithNode):
         assert stream.is_over
 
     def test_watch_survives_the_loss_of_changes_before_its_start(self) -> None:
+        self.response_to("kv/put", **kv("0"))
         start = self.node.gateway.applied_index + 2
         stream = self.watch(key=A, range_end=Z, start_revision=start)
         self.node.store.history._max_changes = 4

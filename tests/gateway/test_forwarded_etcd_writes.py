@@ -1,4 +1,4 @@
-"""Forwarded etcd writes keep their own outcomes, also beside older members."""
+"""Forwarded etcd writes keep their own outcomes."""
 
 from __future__ import annotations
 
@@ -6,52 +6,28 @@ from random import Random
 
 import pytest
 
-from hraftd.common.releases import CURRENT
 from hraftd.interfaces import ClientRequest
-from hraftd.node.gateway.forwarding import OnFollower
 from hraftd.node.gateway.writes.outcomes import Written
 from hraftd.node.kv.etcd.requests import Put
-from tests.gateway.batching import PUTS, indexes, outcomes, submit
+from tests.gateway.batching import PUTS, outcomes, submit
 from tests.gateway.leader_changes import SOON, cluster, freeze, gateway, wake
-from tests.gateway.versions import WithoutSharing
 from tests.tools.seeds import SEED
-from tests.tools.sites import build_gateway
 
 
-def unshared(group, name):
-    """Return a gateway whose writes go alone, as they may while 1.4.0 leads."""
-    server, store = group.servers[name], group.stores[name]
-    gate = WithoutSharing(server, store, lambda _: CURRENT)
-    return build_gateway(
-        server, store, group.clock, on_follower=OnFollower.FORWARD, gate=gate
-    )
-
-
-def test_writes_beside_an_older_member_go_alone_and_keep_their_order() -> None:
-    group = cluster()
-    last = group.servers["a"].status().last_log_index
-    applied = outcomes(group, submit(unshared(group, "b"), PUTS))
-    assert [it.index - last for it in applied] == [1, 2, 3]
-    assert indexes(group) == [it.index for it in applied]
-    assert len(group.sent_by("b", ClientRequest)) == len(PUTS)
-
-
-@pytest.mark.parametrize(("create", "requests"), [(unshared, len(PUTS)), (gateway, 1)])
-def test_writes_to_a_frozen_leader_are_unknown_and_not_resent(create, requests) -> None:
+def test_writes_to_a_frozen_leader_are_unknown_and_not_resent() -> None:
     group = cluster()
     freeze(group, "a")
-    writes = submit(create(group, "b"), PUTS)
+    writes = submit(gateway(group, "b"), PUTS)
     assert all(it.is_unknown for it in outcomes(group, writes))
     wake(group, "a")
     group.ticks(SOON)
-    assert len(group.sent_by("b", ClientRequest)) == requests
+    assert len(group.sent_by("b", ClientRequest)) == 1
 
 
 @pytest.mark.medium
-@pytest.mark.parametrize("create", [unshared, gateway], ids=["alone", "shared"])
-def test_outcomes_are_true_whenever_the_leader_changes(create) -> None:
+def test_outcomes_are_true_whenever_the_leader_changes() -> None:
     rng, group, writes = Random(SEED), cluster(), {}
-    gateways = {name: create(group, name) for name in "abc"}
+    gateways = {name: gateway(group, name) for name in "abc"}
     frozen = None
     for turn in range(300):
         keys = [b"%d/%d" % (turn, n) for n in range(rng.randint(1, 4))]

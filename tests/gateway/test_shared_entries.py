@@ -3,13 +3,11 @@
 import pytest
 from attrs import evolve
 
-from hraftd.common.releases import CURRENT
 from hraftd.node.kv.commands import ETCD_BATCH_VERSION
 from hraftd.node.kv.etcd.requests import DeleteRange, Put
 from hraftd.server.requests.error_codes import ErrorCode
 from tests.gateway.batching import PUTS, create_or_read, indexes, outcomes, submit
 from tests.gateway.leader_changes import SET, SOON, cluster, gateway, outcome
-from tests.gateway.versions import WithoutSharing
 from tests.tools.sites import build_gateway
 
 pytestmark = pytest.mark.parametrize("name", "ab", ids=["leader", "follower"])
@@ -62,11 +60,7 @@ def test_write_that_exceeds_the_quota_is_refused_alone(name):
     assert first.result.status == last.result.status == 200
 
 
-def test_no_entry_is_shared_by_a_lone_write_or_beside_an_older_member(name):
+def test_no_entry_is_shared_by_a_lone_write(name):
     group = cluster()
-    server, store = group.servers[name], group.stores[name]
     outcomes(group, submit(sharing(group, name), PUTS[:1]))
-    gate = WithoutSharing(server, store, lambda _: CURRENT)
-    applied = outcomes(group, submit(sharing(group, name, gate=gate), PUTS))
-    assert applied[-1].index == last_log_index(group)
-    assert store.version < ETCD_BATCH_VERSION
+    assert group.stores[name].version < ETCD_BATCH_VERSION

@@ -36,13 +36,11 @@ def test_each_wire_version_maps_to_a_release() -> None:
 class BaselineTests(BatchingTestCase):
     """Neither ``a``, which leads, nor ``b`` has ever reached ``c``."""
 
-    leader = CURRENT
-
     def serve(self, name: str) -> Gateway:
         running = self.group.machines[name].running
         server, store = running.server, running.store
         gate = VersionGate(
-            server, store, lambda peer: self.leader if peer == "a" else UNKNOWN
+            server, store, lambda peer: CURRENT if peer == "a" else UNKNOWN
         )
         return build_gateway(server, store, running.clock, gate=gate)
 
@@ -57,11 +55,6 @@ class BaselineTests(BatchingTestCase):
         assert self.group.stores["a"].version == 1
         self.successResultOf(self.require(at="b"))
         assert self.group.stores["a"].version == BASELINE_VERSION
-
-    def test_follower_of_1_4_0_sends_nothing_that_its_leader_may_refuse(self) -> None:
-        self.leader = CURRENT._replace(release="1.4.0")
-        refusal = self.failureResultOf(self.require(at="b"), Refusal).value
-        assert refusal.message.endswith("upgrade or start c")
 
 
 class GateTests(GatedCluster):

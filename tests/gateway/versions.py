@@ -6,16 +6,9 @@ from hraftd.common.releases import PeerVersion
 from hraftd.node.gateway.gateway import Gateway
 from hraftd.node.gateway.writes import version_gate
 from hraftd.node.gateway.writes.version_gate import VersionGate
-from hraftd.node.kv.commands import BATCH_VERSION, ETCD_BATCH_VERSION, FIRST_VERSION
+from hraftd.node.kv.commands import BATCH_VERSION, FIRST_VERSION
 from tests.gateway.batching import BatchingTestCase
 from tests.tools.sites import build_gateway
-
-
-class WithoutSharing(VersionGate):
-    """A gate that does not let etcd's writes share an entry."""
-
-    def allows(self, version: int) -> bool:
-        return version < ETCD_BATCH_VERSION
 
 
 class GatedCluster(BatchingTestCase):

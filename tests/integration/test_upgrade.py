@@ -222,25 +222,6 @@ def restart_without(absent: NodeProcess, nodes: Sequence[NodeProcess]) -> None:
     until_caught_up(running)
 
 
-def test_absent_member_holds_back_newer_commands_only_while_1_4_0_leads(
-    processes: ProcessCluster, released: Path
-) -> None:
-    nodes = processes.cluster(3, prefix=[sys.executable, str(released)])
-    new, old, absent = nodes
-    write(nodes, kept="1")
-    new.prefix = ()
-    restart_without(absent, nodes)
-    transfer_leadership_to(old, [new, old])
-    until(lambda: keep_ttl(new) == keep_ttl(old) == 409, "both nodes refuse")
-    with Client(new.http, timeout=DEADLINE) as client:
-        assert client.update("kept", lambda value: value + "1").value == "11"
-    transfer_leadership_to(new, [new, old])
-    assert keep_ttl(new) == 200
-    call(new, "kv/put", {"key": "etcd"})
-    absent.start()
-    absent.learns("kept", "2")
-
-
 def test_new_cluster_accepts_every_command_while_a_member_is_absent(
     processes: ProcessCluster,
 ) -> None:
@@ -249,12 +230,12 @@ def test_new_cluster_accepts_every_command_while_a_member_is_absent(
     assert [keep_ttl(node) for node in running] == [200, 200]
 
 
-@pytest.mark.parametrize("released", ["0.4.0", "1.0.0", "1.3.0"], indirect=True)
+@pytest.mark.parametrize("released", ["0.4.0", "1.0.0", "1.4.0"], indirect=True)
 def test_older_release_is_refused_on_both_sides(
     processes: ProcessCluster, released: Path
 ) -> None:
     """It can neither stay in a cluster, nor join one, nor be joined."""
-    advice = "; upgrade it to 1.4.0 first, or stop all nodes and upgrade them together"
+    advice = "; upgrade it to 2.0.0 first, or stop all nodes and upgrade them together"
     older = sys.executable, str(released)
     *upgraded, old = nodes = processes.cluster(3, prefix=older)
     write(nodes, color="red")

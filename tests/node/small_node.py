@@ -11,7 +11,7 @@ from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 
 from hraftd.common.tuning import SharedTuning, Tuning
-from hraftd.node.etcd_api.fallbacks.lease_sweeper import LeaseSweeper
+from hraftd.node.etcd_api.old_data.lease_sweeper import LeaseSweeper
 from hraftd.node.gateway.expiry import Expiry
 from hraftd.node.kv.store import KeyValueStore
 from hraftd.raft.ready import Timing

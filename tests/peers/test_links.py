@@ -85,14 +85,14 @@ def answer_box(**keys: bytes) -> bytes:
 
 GOOD_HELLO = {
     "version": b"%d" % CURRENT.wire,
-    "release": b"1.4.0",
+    "release": b"2.0.0",
     "oldest": b"1",
     "cluster": CLUSTER.encode(),
     "server": b"n2",
 }
 
 
-ADVICE = "upgrade it to 1.4.0 first, or stop all nodes and upgrade them together"
+ADVICE = "upgrade it to 2.0.0 first, or stop all nodes and upgrade them together"
 
 
 class VersionTests(LinksTestCase):
@@ -101,18 +101,18 @@ class VersionTests(LinksTestCase):
         self.patch(inbound, "__version__", release)
 
     def test_version_of_a_peer_is_remembered_while_it_is_down(self) -> None:
-        self.runs("1.4.0")
+        self.runs("2.0.0")
         links = self.linked()
         assert links.honours_leases("n2")
         self.reset(self.connection)
         self.network.settle()
         assert not links.honours_leases("n2")
-        assert links.last_version("n2") == CURRENT._replace(release="1.4.0")
+        assert links.last_version("n2") == CURRENT._replace(release="2.0.0")
         assert links.last_version("n9") is UNKNOWN
 
     def test_older_release_is_refused_until_it_is_upgraded(self) -> None:
         [old] = servers(n2=12002)
-        for release, name in ("1.3.0", "1.3.0"), (None, "older than 1.4.0"):
+        for release, name in ("1.4.0", "1.4.0"), (None, "older than 2.0.0"):
             self.runs(release)
             links = self.links(old)
             probe = links.probe(old)
@@ -121,18 +121,18 @@ class VersionTests(LinksTestCase):
             assert str(self.failureResultOf(probe, OutdatedServer).value) == reason
             assert self.logged() == [f"no connection to n2: {reason}", reason]
             assert not links.is_linked("n2")
-            self.runs("1.4.0")
+            self.runs("2.0.0")
             self.network.advance(2, step=0.1)
             assert self.logged() == ["connected to n2 at 127.0.0.1:12002"]
 
     def test_older_release_is_reported_with_its_instance(self) -> None:
-        self.runs("1.3.0")
+        self.runs("1.4.0")
         self.factory.instance = "first"
         links, found = self.links(), []
         attach_links(links, on_unsupported=lambda *arguments: found.append(arguments))
         links.configure(CLUSTER, servers(n2=12002))
         self.network.advance(0.5, step=0.1)
-        assert set(found) == {("n2", "first", f"n2 runs hraftd 1.3.0; {ADVICE}")}
+        assert set(found) == {("n2", "first", f"n2 runs hraftd 1.4.0; {ADVICE}")}
 
     def test_excluded_instance_loses_its_connection_and_cannot_return(self) -> None:
         links = self.linked(instance="old")
@@ -145,7 +145,7 @@ class VersionTests(LinksTestCase):
     def test_caller_with_an_older_wire_version_is_refused(self) -> None:
         links = self.links(*servers(n2=12002), versions=lambda: Versions(newest=5))
         assert not links.is_linked("n2")
-        reason = f"n1 runs hraftd older than 1.4.0; {ADVICE}"
+        reason = f"n1 runs hraftd older than 2.0.0; {ADVICE}"
         assert f"refused n1 at 127.0.0.1: {reason}" in self.logged()
 
     def test_peers_that_lack_the_required_wire_version_are_refused(self) -> None:

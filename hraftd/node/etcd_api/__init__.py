@@ -18,8 +18,8 @@ has everything else:
 :mod:`.waiters` implement locks and elections, and :mod:`.probes` serves ``/livez`` and
 ``/readyz``. :mod:`.hashing` lets operators compare the members' keys.
 :mod:`.reading` and :mod:`.response_sizes` keep large reads within the output budget.
-:mod:`.unsupported` explains what hraftd lacks, and :mod:`.fallbacks` supports older
-releases.
+:mod:`.unsupported` explains what hraftd lacks, and :mod:`.old_data` repairs the data
+of older releases.
 
 A node imports most of this when it receives its first etcd request (:mod:`.loading`).
 """

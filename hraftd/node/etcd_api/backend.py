@@ -8,7 +8,7 @@ import msgspec
 
 from hraftd.node.etcd_api import wire
 from hraftd.node.etcd_api.execution import EtcdRequests
-from hraftd.node.etcd_api.fallbacks.minimum_revision import raise_revision
+from hraftd.node.etcd_api.old_data.minimum_revision import raise_revision
 from hraftd.node.etcd_api.rights import writable_by
 from hraftd.node.etcd_api.waiters import Waiters
 from hraftd.node.gateway.etcd.roster import numeric_id

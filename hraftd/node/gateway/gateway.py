@@ -207,7 +207,6 @@ class Gateway:
             server,
             clock,
             self._concurrency_limit,
-            self.gate,
             self._write_deadline,
             self._propose,
             self.refusal,

@@ -980,7 +980,7 @@ class RequestTests(Joining):
             isLeaf = True
 
             def render_GET(self, request: Request) -> bytes:
-                return b'{"me": {"id": "x"}, "cluster": "c", "version": "1.4.0"}'
+                return b'{"me": {"id": "x"}, "cluster": "c", "version": "2.0.0"}'
 
             def render_POST(self, request: Request) -> bytes:
                 bodies.append(json.loads(request.content.read()))

@@ -12,10 +12,9 @@ watch from it, so the index must identify a single value of each key. Hence the 
 *no write in a batch may change a key that another write in it changes or reads.* A
 conflicting write goes into another batch.
 
-Sets that have no TTL or idempotency key are merged into one ``Set`` command, which
-every release understands. Any other combination needs the newer
-:class:`~hraftd.node.kv.commands.Batch` command, and is used only if
-:mod:`hraftd.node.gateway.writes.version_gate` allows it.
+Sets that have no TTL or idempotency key are merged into one ``Set`` command, which is
+the quickest to apply. Any other combination needs a
+:class:`~hraftd.node.kv.commands.Batch`.
 """
 
 from __future__ import annotations
@@ -42,7 +41,6 @@ if TYPE_CHECKING:
     from hraftd.common.timeouts import TimeoutQueue
     from hraftd.node.gateway.pending import Pending
     from hraftd.node.gateway.writes.outcomes import Written
-    from hraftd.node.gateway.writes.version_gate import VersionGate
     from hraftd.node.kv.commands import Write
     from hraftd.node.kv.etcd.commands import EtcdCommand
     from hraftd.server.raft_server import RaftServer
@@ -85,7 +83,6 @@ class WriteBatcher:
     server: RaftServer
     _clock: IReactorTime
     _concurrency_limit: ConcurrencyLimit
-    gate: VersionGate
     #: The timeout of each write.
     deadline: TimeoutQueue
     #: Proposes an encoded command; with ``FORWARD``, forwards it if necessary. The

@@ -5,7 +5,7 @@ Releases up to 0.7.0 report the applied index instead, which is higher. So a nod
 has met such a release does the same, until the cluster sets a *minimum revision*: it
 deletes the absent key :data:`~hraftd.node.kv.etcd.layout.MINIMUM`. Every release can
 apply that entry, and it changes nothing, but newer releases count it as a change. The
-revision therefore never falls (:mod:`hraftd.node.etcd_api.fallbacks.minimum_revision`).
+revision therefore never falls (:mod:`hraftd.node.etcd_api.old_data.minimum_revision`).
 A delete of ``MINIMUM_NEEDED`` informs the nodes that have not met the older release
 themselves.
 

@@ -78,7 +78,6 @@ export class Edit {
   /** Return the transaction that writes a value, or deletes the key for null, unless the key has changed. */
   transaction(value) {
     const { key, index, ttl } = this;
-    // keep_ttl fails while 1.4.0 leads and has not reached every member, so it is sent only if it is needed.
     const lifetime = ttl && (index ? { keep_ttl: true } : { ttl: `${ttl}s` });
     return {
       if: [index ? { key, index } : { key, exists: false }],
