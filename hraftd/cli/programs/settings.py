@@ -1,8 +1,9 @@
 """
 The settings that ``run`` and ``render`` read: one state of some prefixes' keys.
 
-The keys of locks and semaphores are not settings. Other keys that expire are, because a
-program should see a temporary override, and a template the servers that are present.
+Consul's folders and the keys of locks and semaphores are not settings. Other keys that
+expire are, because a program should see a temporary override, and a template the
+servers that are present.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ from twisted.internet.defer import Deferred
 
 from hraftd.cli.prefixes import complete_prefix
 from hraftd.cli.programs.debounce import Debouncer
+from hraftd.cli.programs.etcd_keys import real_name, real_value, stored_prefix
 from hraftd.client import Unavailable
 from hraftd.common.timeouts import with_timeout
 from hraftd.node.kv.locks import LIMIT_VALUE, is_certainly_lock, looks_like_lock
@@ -20,7 +22,7 @@ from hraftd.node.kv.records import INDEX_BYTES
 
 if TYPE_CHECKING:
     from argparse import Namespace
-    from collections.abc import Callable, Mapping, Sequence
+    from collections.abc import Callable, Collection, Mapping, Sequence
 
     from twisted.internet.interfaces import IDelayedCall
     from twisted.python.failure import Failure
@@ -36,6 +38,24 @@ class UnusableKeys(Exception):
     """The keys cannot serve as settings. The message never includes their values."""
 
 
+def _as_written(stored: Mapping[str, str]) -> dict[str, str]:
+    """Return the settings as their writers see them, whichever store they come from."""
+    settings = {}
+    for key, text in stored.items():
+        name = real_name(key)
+        try:
+            value = real_value(key, text)
+        except UnicodeDecodeError:
+            raise UnusableKeys(
+                f"the value of {name!r} is binary; store it as base64, or choose a "
+                "prefix that leaves it out"
+            ) from None
+        is_folder = name.endswith("/") and not value
+        if not is_folder:
+            settings[name] = value
+    return settings
+
+
 class Settings:
     """
     Mirrors some prefixes.
@@ -44,13 +64,24 @@ class Settings:
     """
 
     def __init__(
-        self, client: Client, options: Namespace, prefixes: Sequence[str]
+        self,
+        client: Client,
+        options: Namespace,
+        prefixes: Sequence[str],
+        optional: Collection[str] = (),
     ) -> None:
+        """:param optional: the ``prefixes`` that may be empty in any case."""
         self._client = client
         self._options = options
         self._prefixes = [
-            complete_prefix(typed, is_literal=options.literal) for typed in prefixes
+            stored_prefix(complete_prefix(typed, is_literal=options.literal))
+            for typed in prefixes
         ]
+        self._may_be_empty = {
+            prefix
+            for prefix, typed in zip(self._prefixes, prefixes, strict=True)
+            if options.allow_empty or typed in optional
+        }
         self._mirrors = [
             client.mirror(prefix, on_change=lambda _: None, cache=options.cache)
             for prefix in self._prefixes
@@ -116,7 +147,8 @@ class Settings:
         """
         Return each prefix with its settings, by their full keys.
 
-        :raises UnusableKeys: if a prefix has none, unless ``--allow-empty`` was given.
+        :raises UnusableKeys: if a prefix has none and may not be empty, or if the
+            value of one of etcd's keys is binary.
         """
         known = self._is_lock
         self._is_lock = {}
@@ -130,12 +162,13 @@ class Settings:
                     continue
                 if not value.startswith(LIMIT_VALUE):
                     settings[key] = value
-            if not (settings or self._options.allow_empty):
+            settings = _as_written(settings)
+            if not (settings or prefix in self._may_be_empty):
                 raise UnusableKeys(
-                    f"there are no keys with the prefix {prefix!r} (--allow-empty "
-                    "accepts that)"
+                    f"there are no keys with the prefix {real_name(prefix)!r} "
+                    "(--allow-empty accepts that)"
                 )
-            layers.append((prefix, settings))
+            layers.append((real_name(prefix), settings))
         return layers
 
     async def _is_really_lock(

@@ -1,8 +1,4 @@
-"""
-Turns keys into environment variables: ``app/db/host`` becomes ``DB_HOST``.
-
-Keys that end in ``/`` and have an empty value, such as Consul's folders, are skipped.
-"""
+"""Turns keys into environment variables: ``app/db/host`` becomes ``DB_HOST``."""
 
 from __future__ import annotations
 
@@ -57,9 +53,6 @@ def to_variables(
     """
     keys: dict[str, str] = {}
     for key in sorted(values):
-        if key.endswith("/") and not values[key]:
-            # Consul stores a folder as such a key.
-            continue
         name = variable_name(key, prefix)
         if name in keys:
             raise UnusableKeys(

@@ -61,8 +61,3 @@ def test_environment_larger_than_arg_max_is_refused() -> None:
     count = os.sysconf("SC_ARG_MAX") // 100_000 + 1
     with pytest.raises(UnusableKeys, match="too large for the environment"):
         check_total_size(["true"], {f"V{n}": "x" * 100_000 for n in range(count)})
-
-
-def test_empty_folder_keys_from_consul_are_skipped() -> None:
-    values = {"app/": "", "app/db/": "", "app/db/host": "x", "app/kept/": "1"}
-    assert to_variables(values, "app/") == {"DB_HOST": "x", "KEPT_": "1"}
