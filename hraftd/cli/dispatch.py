@@ -39,6 +39,7 @@ from hraftd.client.keys import OUTAGE_ADVICE
 from hraftd.client.responses import InvalidResponse
 from hraftd.client.transport.auth import certificate_options
 from hraftd.client.transport.transport_errors import lacks_tls
+from hraftd.common.addresses import split_https
 from hraftd.common.causes import Cause
 
 if TYPE_CHECKING:
@@ -52,10 +53,10 @@ if TYPE_CHECKING:
 
     Action = Callable[[Client, Namespace, Screen], Coroutine[Deferred[Any], Any, int]]
 
-#: Seconds before a user at a terminal is told that no node has responded yet.
+#: Seconds before a user at a terminal is told that the command is still waiting.
 SILENCE = 3.0
 
-_LACKS_LEADER = "client.survey.lacks_leader"
+_WHY_LEADERLESS = "client.survey.why_leaderless"
 
 
 def prepare(name: str, options: Namespace, screen: Screen) -> None:
@@ -129,10 +130,7 @@ async def ask(
     is_long = COMMANDS[name].is_long or getattr(options, "wait", None)
     if not is_long and screen.err.isatty():
         endpoints = ", ".join(options.endpoint)
-        text = (
-            f"no response yet from {endpoints}; retrying for up to "
-            f"{options.timeout:g} s"
-        )
+        text = f"still waiting for {endpoints}; trying for up to {options.timeout:g} s"
         waiting = reactor.callLater(SILENCE, screen.error, text)
     try:
         action = _action(name, options)
@@ -145,15 +143,10 @@ async def ask(
         async with new_client(narrowed, reactor, agent) as cluster:
             return await action(cluster, options, screen)
     except HraftdError as error:
-        status, line = _describe_error(error, options)
-        if name == "backup" and options.level != "none" and _is_level_too_strict(error):
+        cause = await _explained(error, client, options)
+        status, line = _describe_error(cause, options)
+        if name == "backup" and options.level != "none" and _is_level_too_strict(cause):
             line += ". To back up one node's data as it is, add --level none"
-        # A node that forwards holds a request while it waits for a leader, so the
-        # client may give up before the node says why.
-        is_unexplained = isinstance(error, OutcomeUnknown) and error.code is None
-        is_change = name in ("remove", "transfer")
-        if is_change and is_unexplained and await load(_LACKS_LEADER)(client, options):
-            line += ". The cluster has no leader, which this needs; see hraftd status"
         # The usual statuses could be mistaken for the program's own.
         raise CommandError(
             NOT_RUN if name in ("lock", "run", "render") else status, line
@@ -164,6 +157,25 @@ async def ask(
     finally:
         if waiting is not None and waiting.active():
             waiting.cancel()
+
+
+async def _explained(
+    error: HraftdError, client: Client, options: Namespace
+) -> HraftdError:
+    """
+    Replace a timeout with the nodes' own reason, if they respond but have no leader.
+
+    A node holds a request while it waits for a leader, so the client may give up before
+    the node says why.
+    """
+    is_unknown = isinstance(error, OutcomeUnknown) and error.code is None
+    if not (is_unknown or str(error).endswith(OUTAGE_ADVICE)):
+        return error
+    if (reason := await load(_WHY_LEADERLESS)(client, options)) is None:
+        return error
+    if is_unknown:
+        return OutcomeUnknown(f"the request may or may not have taken effect: {reason}")
+    return Unavailable(f"timed out: {reason}{OUTAGE_ADVICE}", code=error.code)
 
 
 def _is_level_too_strict(error: HraftdError) -> bool:
@@ -210,11 +222,7 @@ def _describe_error(error: HraftdError, options: Namespace) -> tuple[int, str]:
         case OutcomeUnknown():
             return UNKNOWN, f"{text}; it may still take effect later"
         case Unavailable() if lacks_tls(error):
-            return FAILED, (
-                "the cluster does not use TLS; omit --secure and https://, and unset "
-                "HRAFTD_SECURE and HRAFTD_CA. Set HRAFTD_TLS=off to log in as one of "
-                "etcd's users, or else unset HRAFTD_USER"
-            )
+            return FAILED, _WITHOUT_TLS + (_USER_WITHOUT_TLS if options.user else "")
         case Unavailable(cause=Cause.NO_MAJORITY):
             # The node has diagnosed the problem, and its message includes advice.
             return UNAVAILABLE, text
@@ -224,13 +232,13 @@ def _describe_error(error: HraftdError, options: Namespace) -> tuple[int, str]:
                 f"{text}; try again, or choose other nodes with --endpoint",
             )
         case Refused(status=400, code="tls_required"):
-            return FAILED, f"the cluster requires TLS; {_HOW_TO_AUTHENTICATE}"
+            return FAILED, f"the cluster requires TLS; {_HOW_TO_USE_TLS}"
         case Refused(__cause__=InvalidResponse()):
             # Advice about hraftd's users does not apply to a proxy.
             return FAILED, str(error)
         case Refused(status=401):
             return FAILED, _unknown_user(options)
-        case Refused(status=403):
+        case Refused(status=403) if options.secure is None:
             return FAILED, f"{error}; {_advice_on_rights(options)}"
         case _:
             return FAILED, str(error)
@@ -238,7 +246,7 @@ def _describe_error(error: HraftdError, options: Namespace) -> tuple[int, str]:
 
 def _advice_on_rights(options: Namespace) -> str:
     """Suggest a slash if one is missing, since rights to ``app/`` exclude ``app``."""
-    advice = "use --secure DIR to act as the administrator (or etcd's root user)"
+    advice = "ask the cluster's administrator"
     prefix = getattr(options, "prefix", None)
     # For "delete", --prefix is a flag.
     typed = options.key if prefix is True else prefix
@@ -253,11 +261,18 @@ _OUTAGE_ADVICE = (
     "restarted, but may return old values"
 )
 
-#: Advice on how to authenticate.
-_HOW_TO_AUTHENTICATE = (
-    "use --secure DIR if you have the cluster's security directory, or set "
-    "HRAFTD_CA=ca.pem and HRAFTD_USER=NAME:PASSWORD (for hraftd-etcd, set "
-    "HRAFTD_CLIENT_CERT and HRAFTD_CLIENT_KEY instead of the user)"
+_HOW_TO_USE_TLS = (
+    "set HRAFTD_CA=ca.pem and HRAFTD_USER=NAME:PASSWORD, which you get from the "
+    "cluster's administrator. If you are the administrator, use --secure DIR"
+)
+
+_WITHOUT_TLS = (
+    "the cluster does not use TLS; omit --secure and https://, and unset HRAFTD_SECURE "
+    "and HRAFTD_CA"
+)
+
+_USER_WITHOUT_TLS = (
+    ". Unset HRAFTD_USER too, or set HRAFTD_TLS=off to send the password unencrypted"
 )
 
 
@@ -268,13 +283,14 @@ def _unknown_user(options: Namespace) -> str:
             "directory from one of its nodes"
         )
     if options.user is None:
+        has_tls = options.ca or any(split_https(it)[0] for it in options.endpoint)
+        plain = "" if has_tls else " and HRAFTD_TLS=off"
         return (
-            f"the cluster requires authentication; {_HOW_TO_AUTHENTICATE}. One of "
-            "etcd's users needs HRAFTD_USER too, and HRAFTD_TLS=off without https"
+            f"the cluster requires authentication; set HRAFTD_USER=NAME:PASSWORD{plain}"
+            ". Its administrator can give you a name and a password"
         )
     # The name is not shown, because it could be the password, or a part of it.
     return (
         "unknown user or wrong password in HRAFTD_USER, which must be NAME:PASSWORD; "
-        "to create a new password, run hraftd user on the cluster's security directory"
-        " (or etcdctl user passwd)"
+        "the cluster's administrator can give you a new password"
     )

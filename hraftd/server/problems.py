@@ -48,6 +48,8 @@ class AlreadyVoter(Struct, frozen=True, kw_only=True):
     #: The address of the member that was asked, and whether that is a Raft port.
     target: str
     is_raft_port: bool
+    #: Whether that member has a security directory.
+    is_secure: bool = False
     #: Whether the voter has never announced an HTTP address.
     is_unstarted: bool
     #: The id of the member that was asked, if that member has no leader.

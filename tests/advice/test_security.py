@@ -229,6 +229,17 @@ def test_node_with_a_security_directory_of_its_own(hosts: Hosts, secure: Path) -
     hosts.until_healthy(first, node.start())
 
 
+def test_remove_a_secure_voter_that_has_lost_its_data(
+    hosts: Hosts, secure: Path
+) -> None:
+    first, second, last = hosts.cluster(options=("--secure", str(secure)))
+    advice = last.empty().start().logs("Remove the old member first")
+    assert f"with: hraftd remove --secure DIR --endpoint {first.http} c " in advice
+    assert "http://" not in advice
+    hosts.change(first, "DELETE", "/nodes/c")
+    hosts.until_healthy(first, second, last)
+
+
 def test_set_tmpdir(
     hosts: Hosts, secure: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

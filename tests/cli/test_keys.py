@@ -200,9 +200,9 @@ def test_watch_prints_one_line_per_change_until_ctrl_c(shell: Shell) -> None:
 
 @pytest.mark.medium
 def test_slow_request_notice_is_printed_once_and_only_on_a_terminal() -> None:
-    told = "no response yet from localhost:11000; retrying for up to 8 s\n"
+    told = "still waiting for localhost:11000; trying for up to 8 s\n"
     shell = Shell(output=Terminal)
-    assert "no response yet" not in shell.run("set a b").err
+    assert "still waiting" not in shell.run("set a b").err
     shell.group.cut("node1", "node2")
     assert shell.run("set a b --timeout 8s").err.startswith(told)
     shell.output = io.StringIO
@@ -403,3 +403,28 @@ def test_level_variable_is_the_default_for_the_level_option(
     refused = shell.run("get a")
     assert refused.status == USAGE
     assert "HRAFTD_LEVEL must be one of none, local" in refused.err
+
+
+@pytest.mark.parametrize("timeout", ["1s", "4s", "10s"])
+@pytest.mark.parametrize("is_frozen", [False, True])
+def test_timeout_blames_only_a_node_that_does_not_respond(timeout, is_frozen):
+    shell = Shell()
+    shell.group.cut("node2")
+    shell.group.ticks(200)
+    if is_frozen:
+        shell.lose(2)
+    ran = shell.run(f"get a --timeout {timeout} --endpoint localhost:11002")
+    assert ran.status == UNAVAILABLE
+    assert ("there is no leader" in ran.err) != is_frozen
+    assert is_frozen or "no response" not in ran.err
+
+
+def test_empty_standard_input_is_stored_only_on_request(shell, monkeypatch):
+    def run(line, piped=b""):
+        monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(piped)))
+        return shell.run(line).status, shell.run("get a --raw").out
+
+    assert run("set a -", b"\n") == (0, "\n")
+    assert run("set a -") == (FAILED, "\n")
+    assert run("set a - --allow-empty") == (0, "")
+    assert run("set a ''", b"unread") == (0, "")

@@ -22,7 +22,7 @@ from hraftd.cli.client.members import (
     _Member,
     _member_warnings,
 )
-from hraftd.cli.client.survey import Survey, lacks_leader
+from hraftd.cli.client.survey import Survey, why_leaderless
 from hraftd.cli.exit_codes import FAILED, UNAVAILABLE
 from hraftd.client import OutcomeUnknown, Unavailable
 from hraftd.client.transport.transport_errors import NotSent
@@ -213,7 +213,7 @@ def test_search_for_a_leader_after_a_timeout_is_brief(
 ) -> None:
     client = Mock(status=Mock(return_value=fail(Unavailable("timed out"))))
     options = read_options("transfer", [f"--timeout={timeout}", "--endpoint=a:1"])
-    assert Deferred.fromCoroutine(lacks_leader(client, options)).result is False
+    assert Deferred.fromCoroutine(why_leaderless(client, options)).result is None
     assert client.status.call_args.kwargs["timeout"] == seconds
 
 
@@ -272,7 +272,7 @@ def test_status_reports_once_what_several_members_have_found() -> None:
         )
     [line] = [one for one in shell.run("status").out.splitlines() if "two" in one]
     assert line.startswith("second cluster: cluster two responds at x:1, y:1 instead")
-    assert "with --join (for hraftd-etcd, with all members in --initial-cluster" in line
+    assert "start them with --join. Keep" in line
 
 
 def test_status_shows_an_unreachable_member_and_its_lag() -> None:
@@ -489,7 +489,7 @@ def test_status_never_advises_to_continue_from_a_stranger(stranger: str) -> None
         ("transfer", OutcomeUnknown("timed out"), 3, False),
         ("transfer", OutcomeUnknown("a reason", code="no_leader"), 2, False),
         ("transfer", Unavailable("timed out"), 2, False),
-        ("set a b", OutcomeUnknown("timed out"), 2, False),
+        ("set a b", OutcomeUnknown("timed out"), 2, True),
     ],
 )
 def test_change_that_times_out_says_if_the_cluster_has_no_leader(
@@ -503,7 +503,7 @@ def test_change_that_times_out_says_if_the_cluster_has_no_leader(
         "hraftd.cli.dispatch._action", lambda *_: Mock(side_effect=error)
     )
     ran = shell.run(f"{line} --endpoint localhost:11002")
-    assert ("no leader, which this needs" in ran.err) == is_explained
+    assert ("localhost:11002: there is no leader" in ran.err) == is_explained
 
 
 def test_status_names_the_leader_even_if_its_http_port_is_unreachable() -> None:
@@ -738,7 +738,7 @@ def test_remove_works_through_any_node_and_refuses_an_unknown_member() -> None:
     assert ran.out.startswith(
         "node2 is no longer a member; stop it if it is still running"
     )
-    assert "unless etcd's authentication is enabled" in ran.out
+    assert "etcd" not in ran.out
     again = shell.run("remove node2 --json")
     assert (again.status, again.out) == (FAILED, "")
     assert "the cluster has no member named node2" in again.err
@@ -755,8 +755,8 @@ def test_remove_that_gets_no_response_says_if_there_is_no_leader(
         shell.lose(1)
         shell.lose(2)
     ran = shell.run("remove node2 --timeout 3")
-    assert "no response within" in ran.err
-    assert ("The cluster has no leader" in ran.err) != has_leader
+    assert ("no response within" in ran.err) == has_leader
+    assert ("there is no leader" in ran.err) != has_leader
 
 
 def test_transfer_moves_leadership_with_or_without_a_named_target() -> None:

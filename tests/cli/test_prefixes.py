@@ -78,6 +78,24 @@ def test_history_says_where_it_begins_once_older_changes_are_gone(tmp_path):
     assert f"complete from index {index}\n" in ran.err
 
 
+@pytest.mark.parametrize("furthest", range(3))
+def test_history_uses_the_node_that_reaches_back_furthest(furthest):
+    shell = Shell()
+
+    def forget(*numbers):
+        shell.group.ticks(20)
+        for number in numbers:
+            shell.group.stores[f"node{number}"].history.forget()
+
+    shell.run("set db/port 1")
+    forget(0, 1, 2)
+    shell.run("set db/port 2")
+    forget(*{0, 1, 2} - {furthest})
+    shell.run("set db/port 3")
+    lines = shell.run("history db").out.splitlines()
+    assert [line[-1] for line in lines] == ["2", "3"]
+
+
 @pytest.mark.parametrize(
     "command", ["list", "list --keys", "list --json", "history ''"]
 )

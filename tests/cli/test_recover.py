@@ -18,6 +18,7 @@ import pytest
 from hraftd.cli.exit_codes import DONE, FAILED
 from hraftd.cli.offline.recover import WARNING
 from hraftd.cli.process import run_command
+from hraftd.common.markers import MarkerFile
 from hraftd.node.kv.accounts import Accounts
 from hraftd.node.kv.codec import encode_command
 from hraftd.node.kv.commands import Set, SetAccounts
@@ -192,6 +193,15 @@ def test_bump_index_is_refused_on_a_member_that_does_not_choose_the_index(
     assert operator.recovers("--yes") == DONE
 
 
+def test_advice_names_the_flags_of_a_node_that_hraftd_etcd_has_started(
+    operator: _Operator, capsys: pytest.CaptureFixture[str]
+) -> None:
+    operator.writes(MEMBERS)
+    MarkerFile(operator.data_dir, "etcd-flags").write()
+    operator.recovers("--yes")
+    assert "--initial-cluster-state existing" in capsys.readouterr().out
+
+
 def test_yes_option_skips_the_prompt_but_still_warns(
     operator: _Operator, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -204,8 +214,9 @@ def test_yes_option_skips_the_prompt_but_still_warns(
     assert error == ""
     done, next_steps = said.splitlines()[-2:]
     assert done == "node0 has been recovered."
-    assert f"--join {MEMBERS.servers[0].http} " in next_steps
-    assert "--initial-cluster-state existing" in next_steps
+    assert next_steps.endswith(f"--join {MEMBERS.servers[0].http}.")
+    assert "etcd" not in said
+    assert "the longest TTL (or --hold) of your locks" in said
     assert "any other node may have writes that node0 lacks" in next_steps
 
 
@@ -217,7 +228,7 @@ def test_lone_recovery_names_the_members_whose_data_is_to_be_kept(
     assert operator.recovers("--yes") == DONE
     next_steps = capsys.readouterr().out.splitlines()[-1]
     assert "newest, node1 may have writes that node0 lacks" in next_steps
-    assert "--join ADDRESS " in next_steps
+    assert "--join ADDRESS." in next_steps
 
 
 def test_recovered_copy_leaves_the_other_nodes_alone(
@@ -255,7 +266,7 @@ def _status(leader: str | None, responder: str = "node1") -> Responses:
                 "me": {"id": responder},
                 "cluster": CLUSTER,
                 "leader": named,
-                "last_log_index": 0,
+                "log": {"end": [0, 0]},
             },
         ),
         "/readyz": (503, {"code": "stale"}),

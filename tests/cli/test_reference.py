@@ -89,6 +89,12 @@ def test_fish_completes_commands_options_and_values(
     assert {line.partition("\t")[0] for line in found.splitlines()} == proposed
 
 
+@pytest.mark.parametrize("shell", SHELLS)
+def test_script_loads_without_a_message(scripts: Path, shell: str) -> None:
+    setup = "autoload -U compinit; compinit -u -D; " if shell == "zsh" else ""
+    assert run(shell, "-c", f"{setup}source {scripts / shell} 2>&1") == ""
+
+
 def test_zsh_loads_the_script_and_registers_the_completion(scripts: Path) -> None:
     """It is installed as the manual says."""
     (scripts / "zsh").rename(scripts / "_hraftd")

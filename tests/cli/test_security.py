@@ -274,7 +274,7 @@ def test_ca_and_user_environment_variables_grant_only_that_users_access_rights(
         ran = ask(*words, **told)
         assert (ran.status, ran.out) == (FAILED, "")
         assert "app is not allowed to" in ran.err
-        assert "use --secure DIR to act as the administrator" in ran.err
+        assert ran.err.endswith("ask the cluster's administrator")
     assert ask("list", "--secure", str(secure), **told).status == DONE
     for words in (["history"], ["list"], ["delete", "--prefix"]):
         assert "write 'app/'" in ask(*words, "app", **told).err
@@ -292,7 +292,7 @@ def test_access_errors_suggest_a_fix_and_never_show_a_password(
     how = "HRAFTD_CA=ca.pem and HRAFTD_USER=NAME:PASSWORD"
     for ran, said in (
         (ask("get", "x"), how),
-        (ask("get", "x", CA=ca), how),
+        (ask("get", "x", CA=ca), "set HRAFTD_USER=NAME:PASSWORD. Its"),
         (
             ask("get", "x", CA=ca, USER="app:secret"),
             "unknown user or wrong password",
@@ -308,6 +308,7 @@ def test_access_errors_suggest_a_fix_and_never_show_a_password(
         assert (ran.status != DONE, ran.out) == (True, "")
         assert said in ran.err
         assert "secret" not in ran.err
+        assert "etcd" not in ran.err
         assert "\n" not in ran.err
 
 

@@ -9,7 +9,14 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from hraftd.cli.exit_codes import CONDITION_FAILED, DONE, INTERRUPTED, UNKNOWN, USAGE
+from hraftd.cli.exit_codes import (
+    CONDITION_FAILED,
+    DIFFERENT,
+    DONE,
+    INTERRUPTED,
+    UNKNOWN,
+    USAGE,
+)
 from hraftd.cli.output import OutputError, Screen
 from hraftd.cli.process import run_command
 from hraftd.client.threaded.background import background
@@ -190,3 +197,16 @@ def test_interactive_shell_continues_after_errors_until_exit(
 def test_shell_without_stdin_is_a_usage_error(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sys, "stdin", None)
     assert run_command("shell", []) == USAGE
+
+
+@pytest.mark.parametrize(
+    ("options", "goes_on"), [([], False), (["--keep-going"], True)]
+)
+def test_failed_drift_check_fails_the_script(run, tmp_path, options, goes_on):
+    file = tmp_path / "settings.json"
+    file.write_text('{"pool": "5"}')
+    script = f"import '{file}' --prefix drift/ --check\nget drift/pool\n"
+    assert run("set drift/pool 5\n" + script, *options)[0] == DONE
+    status, out, [error] = run("set drift/pool 50\n" + script, *options)
+    assert (status, "50" in out) == (DIFFERENT, goes_on)
+    assert error.endswith("line 2: hraftd import: exit status 6")

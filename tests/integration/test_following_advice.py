@@ -406,6 +406,6 @@ def test_advice_about_recovering_etcd_members(cluster: EtcdCommandCluster) -> No
         json.dumps([{"id": "b", "raft": f"localhost:{cluster.peer['b']}"}])
     )
     refused = real.run("recover", "--yes", str(b.directory / "b.etcd"), str(members))
-    assert f"With hraftd-etcd, replace --join with {flags}" in refused.stderr
+    assert f"(for hraftd-etcd, with {flags})" in refused.stderr
     cluster.start("b", "--initial-cluster-state=existing", scheme="http")
     assert "elected" in eventually(operator.line("b", "get", "elected"))

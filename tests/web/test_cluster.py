@@ -98,6 +98,7 @@ class StatusTests(ScriptedServerTestCase):
             "trusted_cas": None,
             "issuing_ca": None,
             "etcd_auth": None,
+            "etcd_flags": False,
             "weaknesses": [],
             "other_clusters": [],
             "log": {

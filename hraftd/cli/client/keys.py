@@ -34,7 +34,14 @@ _UNITS = {"d": 86_400, "h": 3600, "m": 60, "s": 1}
 
 def prepare_set(options: Namespace, screen: Screen) -> None:
     """Read the value from standard input, if the command line asks for that."""
+    is_piped = options.value == "-"
     options.value = read_value(options.value)
+    # That is what a pipe delivers when the command before it fails.
+    if is_piped and not (options.value or options.allow_empty):
+        raise CommandError(
+            FAILED,
+            "nothing was changed: standard input is empty (--allow-empty accepts that)",
+        )
 
 
 def read_value(text: str, stdin: BinaryIO | None = None) -> str:

@@ -10,7 +10,7 @@ from hraftd.cli.client.authorities import missed_steps
 from hraftd.cli.client.survey import Survey, are_unrelated, endpoint_addresses
 from hraftd.cli.exit_codes import DONE, FAILED, UNAVAILABLE, CommandError
 from hraftd.cli.output import count_keys
-from hraftd.common.spelling import EITHER
+from hraftd.common.spelling import EITHER, NATIVE
 from hraftd.node.status import ListedCluster, ListedMember, NodeStatus
 from hraftd.server.advice import advise, advise_client, back_up_first
 from hraftd.server.identity.comparison import LogRanking
@@ -133,8 +133,9 @@ async def status(client: Client, options: Namespace, screen: Screen) -> int:
     warnings += missed_steps(options.secure, _statuses(members))
     if named is not None:
         warnings += _leaderless_nodes(survey, seen.cluster)
+    is_native = all(own.etcd_flags is False for own in survey.statuses.values())
     for other in others:
-        advice = advise(other.instead_of(seen.cluster), EITHER)
+        advice = advise(other.instead_of(seen.cluster), NATIVE if is_native else EITHER)
         warnings.append(f"second cluster: {advice}")
     errors = _endpoint_errors(survey, options, members)
     notes = [survey.describe_error(address) for address in errors]
@@ -503,8 +504,7 @@ async def remove(client: Client, options: Namespace, screen: Screen) -> int:
     else:
         screen.line(
             f"{options.id} is no longer a member; stop it if it is still running, "
-            "because restarting it with --join would add it again, and so would "
-            "restarting it with hraftd-etcd, unless etcd's authentication is enabled"
+            "and keep it stopped, because a restart may add it again"
         )
     return DONE
 

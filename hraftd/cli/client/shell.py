@@ -63,33 +63,32 @@ class _Shell:
     #: The endpoints, timeout and security directory of the current client.
     _client_options: object = None
 
-    def run(self, words: list[str]) -> int:
-        """Run one command and return its status, or raise :exc:`CommandError`."""
+    def run(self, words: list[str]) -> None:
+        """Run one command, and raise :exc:`CommandError` unless its status is 0."""
         match words:
             case ["hraftd", *others]:
                 # Lines are often copied from elsewhere.
-                return self.run(others)
+                self.run(others)
             case ["help"]:
                 names = (f"  {name:<9} {COMMANDS[name].summary}" for name in _AVAILABLE)
                 for line in (*names, *_HELP.splitlines()):
                     self.screen.line(line)
-                return DONE
             case ["help", name] if name in _AVAILABLE:
                 new_parser(name).print_help()
-                return DONE
             case [name, *arguments] if name in _AVAILABLE:
                 try:
-                    return self._run_command(name, arguments)
+                    status = self._run_command(name, arguments)
                 except CommandError as stop:
                     line = f"hraftd {name}: {stop.line}" if stop.line else ""
                     raise CommandError(stop.status, line) from None
+                if status != DONE:
+                    raise CommandError(status, f"hraftd {name}: exit status {status}")
             case [name, *_] if name in COMMANDS:
                 raise CommandError(USAGE, f"{name} is not available in this shell")
             case [name, *_]:
                 meant = suggest_command(name)
                 hint = "try help" if meant is None else f"did you mean {meant}?"
                 raise CommandError(USAGE, f"unknown command {name!r}; {hint}")
-        return DONE
 
     def _run_command(self, name: str, arguments: list[str]) -> int:
         try:

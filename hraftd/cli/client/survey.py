@@ -223,9 +223,11 @@ async def endpoints_of_one_cluster(
     return [scheme + address for address in ours or ranked[:1]]
 
 
-async def lacks_leader(client: Client, options: Namespace) -> bool:
-    """Return whether some endpoints respond, and none of those knows of a leader."""
+async def why_leaderless(client: Client, options: Namespace) -> str | None:
+    """Return a node's reason, if some endpoints respond and none knows of a leader."""
     survey = Survey(client, min(options.timeout, _STATUS_TIMEOUT))
     await survey.query(endpoint_addresses(options))
-    leaders = [status.leader for status in survey.statuses.values()]
-    return bool(leaders) and not any(leaders)
+    if not survey.statuses or any(own.leader for own in survey.statuses.values()):
+        return None
+    address = survey.ranked()[0]
+    return f"{address}: {survey.statuses[address].leaderless or 'there is no leader'}"

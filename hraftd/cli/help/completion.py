@@ -28,10 +28,13 @@ def _add(parser: ArgumentParser, parameters: Iterable[Parameter]) -> None:
             settings["action"] = "store_true"
         else:
             settings |= {"metavar": one.value, "choices": one.choices or None}
+        names = one.names or [one.value or ""]
         if one.value == PROGRAM:
-            settings["nargs"] = ZERO_OR_MORE
-        action: Any = parser.add_argument(*one.names or [one.value or ""], **settings)
-        if one.is_path or one.value == PROGRAM:
+            # Its placeholder begins with dashes, which would make it an option.
+            names = ["COMMAND"]
+            settings |= {"metavar": "COMMAND", "nargs": ZERO_OR_MORE}
+        action: Any = parser.add_argument(*names, **settings)
+        if one.is_path:
             action.complete = shtab.FILE
 
 
@@ -52,4 +55,7 @@ def script(shell: str, commands: Sequence[Command]) -> list[str]:
     for command in others:
         own = parsers.add_parser(command.name, help=command.about, add_help=False)
         _add(own, (*command.options, *command.arguments))
-    return shtab.complete(parser, shell).splitlines()
+    text = shtab.complete(parser, shell)
+    # shtab takes a script that zsh has sourced for one that it has autoloaded.
+    text = text.replace("context[-1] == eval", "context[-1] == (eval|file)")
+    return text.splitlines()

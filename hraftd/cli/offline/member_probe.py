@@ -16,13 +16,13 @@ from typing import TYPE_CHECKING, Any
 from hraftd.client.transport.auth import certificate_options
 from hraftd.common.addresses import parse_address
 from hraftd.common.environment import SECURE, client_variables
-from hraftd.common.spelling import EITHER
 from hraftd.node.recovery import CannotRecover
 from hraftd.node.recovery_source import RunningMember
 from hraftd.node.status import NodeStatus
 from hraftd.security.access import for_administrator
 
 if TYPE_CHECKING:
+    from hraftd.common.spelling import Spelling
     from hraftd.raft.configuration import Server
 
 _MAY_HAVE_LEADER = (
@@ -42,7 +42,7 @@ _MAX_STATUS_BYTES = 1 << 20
 _PROBE_TIMEOUT = 1.0
 
 
-def probe(server: Server) -> RunningMember | None:
+def probe(server: Server, spelling: Spelling) -> RunningMember | None:
     """
     Return what a member shows of itself, or ``None`` if it is not running.
 
@@ -77,8 +77,9 @@ def probe(server: Server) -> RunningMember | None:
             problem = f"the request failed: {error}"
         doubt = doubt or f"{address} accepts connections, but {problem}"
     if doubt and found is None:
+        joining = spelling.joining()
         raise CannotRecover(
-            _MAY_HAVE_LEADER.format(id=server.id, doubt=doubt, joining=EITHER.joining())
+            _MAY_HAVE_LEADER.format(id=server.id, doubt=doubt, joining=joining)
         )
     return found
 

@@ -93,6 +93,8 @@ class Supervisor:
             NOT_RUN, error="stopped because its guard process died"
         )
         self._ended: Deferred[Outcome] = Deferred()
+        #: Whether the program has been started. It is final once there is an outcome.
+        self.has_started = False
 
     def start(
         self, arguments: Sequence[str], environment: Mapping[str, str]
@@ -185,6 +187,7 @@ class Supervisor:
                     self._reactor.callFromThread(self._guard_is_ready)
                 case ["started", number]:
                     pid = number
+                    self.has_started = True
                 case ["notice", text]:
                     self._reactor.callFromThread(self._report, text)
                 case ["ended", *fields]:

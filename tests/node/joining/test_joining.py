@@ -512,6 +512,7 @@ class NotJoinedTests(Joining):
         [warning] = self.warnings
         assert "use a different --id" in warning
         assert f"curl -XDELETE 'http://{ME.http}/nodes/node2?forward'" in warning
+        assert "--secure" not in warning
         # The node keeps retrying, so it joins once the operator has removed it.
         member.server.configuration = BEFORE
         self.network.settle(*[1.0] * 20)

@@ -152,6 +152,7 @@ def _status(**special: Json) -> Json:
         bool: _FLAG,
         int: _COUNT,
         str: _STRING,
+        bool | None: _nullable("boolean"),
         int | None: _nullable("integer"),
         str | None: _nullable("string"),
         tuple[str, ...]: _list_of(_STRING),

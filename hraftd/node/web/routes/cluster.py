@@ -114,6 +114,7 @@ class ClusterAPI:
             trusted_cas=certificates.trusted_cas if certificates else None,
             issuing_ca=certificates.issuing_ca if certificates else None,
             etcd_auth=self._etcd_auth(),
+            etcd_flags=self._has_etcd_flags,
             weaknesses=tuple(self._status_warnings()),
             slow=tuple(map(_slow_part, status.slow)),
             other_clusters=tuple(map(ListedCluster.of, status.other_clusters)),
