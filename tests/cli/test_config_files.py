@@ -249,6 +249,25 @@ def test_etcd_keys_with_a_lease_are_not_imported(shell: Shell) -> None:
     assert (stored(shell), "1 key with a lease" in ran.err) == ({"a": "1"}, True)
 
 
+@pytest.mark.parametrize(
+    ("earlier", "later", "expected"),
+    [
+        ({"a": {"b": {"c": 1}}, "a0": 2}, {"a": None}, {"a": "", "a0": "2"}),
+        ({"a/b": 1, "a.b": 2}, {"a": [1]}, {"a": "[1]", "a.b": "2"}),
+        ({"a": False}, {"a": {"b": {"c": 1}}}, {"a/b/c": "1"}),
+        ({"a": {"b": 1}}, {"a": {"c": 2}}, {"a/b": "1", "a/c": "2"}),
+        ({"x": 0}, {"a": 1, "a/b": 2}, {"x": "0", "a": "1", "a/b": "2"}),
+        ({"a/b": 1}, [{"key": "a", "flags": 0, "value": ""}], {"a": "", "a/b": "1"}),
+    ],
+)
+def test_later_file_wins_over_a_whole_section(
+    shell: Shell, earlier: object, later: object, expected: dict[str, str]
+) -> None:
+    Path("b.json").write_text(json.dumps(later))
+    assert load(shell, earlier, "b.json").status == 0
+    assert stored(shell) == expected
+
+
 def test_later_files_win_and_all_are_one_transaction(shell: Shell) -> None:
     Path("base.yaml").write_text("db: {host: a, port: 1}", "utf-8")
     Path("prod.json").write_text('{"db/host": "b"}', "utf-8")

@@ -83,7 +83,8 @@ def _value(key: str, entry: Table) -> TableEntry:
     if "value" in entry and entry["value"].value != _NULL:
         text = _decoded(entry["value"], f"the value of {quoted(key)}")
     # etcdctl omits a lease of 0.
-    return TableEntry(Scalar(text), entry["key"].line, expires="lease" in entry)
+    expires = "lease" in entry
+    return TableEntry(Scalar(text), entry["key"].line, expires, is_dumped=True)
 
 
 def _string(member: TableEntry, what: str) -> str:

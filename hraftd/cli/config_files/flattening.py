@@ -32,6 +32,7 @@ class Setting:
     value: str
     line: int
     expires: bool = False
+    is_dumped: bool = False
 
 
 def flatten(table: Table, prefix: str) -> dict[str, Setting]:
@@ -79,7 +80,8 @@ def _settings(table: Table, path: tuple[str, ...]) -> Iterator[tuple[str, Settin
                 yield from _settings(nested, (*path, f"{name}/"))
             case Scalar(text) as scalar:
                 text = "" if scalar.is_null else text
-                yield "".join([*path, name]), Setting(text, member.line, member.expires)
+                setting = Setting(text, member.line, member.expires, member.is_dumped)
+                yield "".join([*path, name]), setting
             case items:
                 text = _as_json(items, depth + 1, member.line)
                 yield "".join([*path, name]), Setting(text, member.line)

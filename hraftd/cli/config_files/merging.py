@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from fnmatch import fnmatchcase
 from typing import TYPE_CHECKING
 
@@ -15,6 +16,7 @@ from hraftd.cli.prefixes import complete_prefix
 
 if TYPE_CHECKING:
     from argparse import Namespace
+    from collections.abc import Collection
 
     from hraftd.cli.config_files.flattening import Setting
     from hraftd.cli.output import Screen
@@ -57,9 +59,13 @@ def merge_files(options: Namespace, screen: Screen) -> dict[str, Source]:
     """Return the settings by their full keys, or raise :exc:`CommandError`."""
     if options.document is not None and len(options.files) > 1:
         raise CommandError(USAGE, "--document works only with a single file")
-    merged = {}
+    merged: dict[str, Source] = {}
     for file in options.files:
-        for key, setting in _read_file(file, options, screen).items():
+        settings = _read_file(file, options, screen)
+        later = [key for key, setting in settings.items() if not setting.is_dumped]
+        for key in _overridden(merged, later):
+            del merged[key]
+        for key, setting in settings.items():
             source = Source(file, setting)
             if not key.startswith(options.prefix):
                 raise CommandError(
@@ -74,6 +80,20 @@ def merge_files(options: Namespace, screen: Screen) -> dict[str, Source]:
             FAILED, "--exclude leaves no keys (--allow-empty accepts that)"
         )
     return merged
+
+
+def _overridden(earlier: Collection[str], later: Collection[str]) -> set[str]:
+    """Return the earlier keys where a value replaces a section, or vice versa."""
+    sorted_earlier = sorted(earlier)
+    sorted_later = sorted(later)
+    in_sections = {each for key in later for each in _section(key, sorted_earlier)}
+    return in_sections | {key for key in earlier if _section(key, sorted_later)}
+
+
+def _section(name: str, keys: list[str]) -> list[str]:
+    """Return the sorted keys under a name."""
+    # The digit 0 is the character after the slash.
+    return keys[bisect_left(keys, f"{name}/") : bisect_left(keys, f"{name}0")]
 
 
 def _read_file(file: str, options: Namespace, screen: Screen) -> dict[str, Setting]:

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import sys
 from bisect import bisect_right
-from itertools import takewhile
+from itertools import groupby, takewhile
+from operator import itemgetter
 from typing import TYPE_CHECKING
 
+from hraftd.client import NotAllowed
 from hraftd.node.kv.locks import LIMIT_VALUE
 
 if TYPE_CHECKING:
@@ -31,12 +33,33 @@ def _common_prefix(keys: list[str]) -> str:
 
 async def read_keys(client: Client, keys: Iterable[str]) -> dict[str, Item]:
     """
-    Fetch the given keys from one state of the store.
+    Fetch the given keys, from one state of the store if the user may list them at once.
+
+    Otherwise they are read in groups with longer prefixes. The import's conditions
+    detect a change between those reads.
+    """
+    stored: dict[str, Item] = {}
+    groups = [sorted(keys)]
+    while groups:
+        group = groups.pop()
+        try:
+            stored |= await _read_together(client, group)
+        except NotAllowed:
+            length = len(_common_prefix(group))
+            if not group or length == len(group[0]):
+                raise
+            branches = groupby(group, itemgetter(length))
+            groups += [list(branch) for _, branch in branches]
+    return stored
+
+
+async def _read_together(client: Client, ordered: list[str]) -> dict[str, Item]:
+    """
+    Fetch sorted keys with one listing of their common prefix.
 
     Each page starts just before the next wanted key, and is no longer than the number
     of keys that are still wanted, so unrelated keys are mostly skipped.
     """
-    ordered = sorted(keys)
     wanted = set(ordered)
     reader = client._page_reader(_common_prefix(ordered), "linearizable")
     stored: dict[str, Item] = {}

@@ -63,6 +63,8 @@ class TableEntry:
     line: int
     #: Whether the key had a lease in the store that it was exported from.
     expires: bool = False
+    #: Whether it comes from Consul or etcd, where a slash does not begin a section.
+    is_dumped: bool = False
 
 
 type Table = dict[str, TableEntry]
