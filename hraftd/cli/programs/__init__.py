@@ -12,8 +12,9 @@ hraftd is paused or killed. If the guard is killed instead, hraftd stops the tre
 
 Each command has a module of its name. They use ``supervisor`` to run a program,
 ``hooks`` to run a short one, ``signals`` to receive signals, ``settings`` to read the
-keys, and ``debounce`` to merge bursts of changes. ``variables`` turns keys into an
-environment; ``template`` and ``output_file`` turn them into a file.
+keys (``etcd_keys`` decodes etcd's), and ``debounce`` to merge bursts of changes.
+``variables`` turns keys into an environment; ``template``, ``output_file`` and
+``file_access`` turn them into a file.
 
 The guard consists of ``guard``, ``channel``, ``posix_tree``, ``linux`` and
 ``windows_tree``. These modules import only the standard library, because the guard

@@ -4,18 +4,15 @@ from __future__ import annotations
 
 import os
 import shutil
+from math import inf
 from typing import TYPE_CHECKING
 
-from hraftd.cli.exit_codes import NOT_EXECUTABLE, NOT_FOUND, CommandError
-from hraftd.cli.programs.supervisor import Supervisor
+from hraftd.cli.exit_codes import NOT_EXECUTABLE, NOT_FOUND, NOT_RUN, CommandError
+from hraftd.cli.programs.supervisor import Outcome, Supervisor
 
 if TYPE_CHECKING:
     from argparse import Namespace
     from collections.abc import Callable, Sequence
-
-    from twisted.internet.defer import Deferred
-
-    from hraftd.cli.programs.supervisor import Outcome
 
 
 def check_executable(name: str) -> None:
@@ -27,10 +24,17 @@ def check_executable(name: str) -> None:
     raise CommandError(NOT_FOUND, f"{name}: command not found")
 
 
-def run_hook(
-    command: Sequence[str], options: Namespace, report: Callable[[str], object]
-) -> Deferred[Outcome]:
-    """Run a command to its end. The Deferred must not be cancelled."""
+async def run_hook(
+    command: Sequence[str],
+    options: Namespace,
+    report: Callable[[str], object],
+    timeout: float = inf,
+) -> Outcome:
+    """
+    Run a command to its end. This must not be cancelled.
+
+    :param timeout: seconds after which the command is stopped, and counts as failed.
+    """
     # Keep leftover processes, because a reload script may well start a daemon.
     supervisor = Supervisor(
         options.reactor,
@@ -39,7 +43,16 @@ def run_hook(
         keep_leftovers=True,
         report=report,
     )
-    return supervisor.start(command, dict(os.environ))
+    ended = supervisor.start(command, dict(os.environ))
+    if timeout == inf:
+        return await ended
+    timer = options.reactor.callLater(timeout, supervisor.stop)
+    outcome = await ended
+    if not timer.active():
+        reason = f"timed out after {timeout:g} s (--command-timeout sets the limit)"
+        return Outcome(NOT_RUN, error=reason)
+    timer.cancel()
+    return outcome
 
 
 def describe_failure(command: Sequence[str], outcome: Outcome) -> str:

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import re
+import signal
 from contextlib import suppress
+from math import inf
 from typing import TYPE_CHECKING
 
 from hraftd.cli.exit_codes import DONE, INTERRUPTED, NOT_RUN, USAGE, CommandError
@@ -12,6 +15,7 @@ from hraftd.cli.programs.settings import Settings, UnusableKeys
 from hraftd.cli.programs.template import InvalidTemplate, Template
 from hraftd.client import HraftdError
 from hraftd.common.paths import exists
+from hraftd.common.printable import printable
 
 if TYPE_CHECKING:
     from argparse import Namespace
@@ -22,11 +26,17 @@ if TYPE_CHECKING:
     from hraftd.cli.output import Screen
     from hraftd.client import Client
 
+#: The default of ``--command-timeout`` with ``--watch``, in seconds.
+_COMMAND_TIMEOUT = 60.0
+
 
 async def render(client: Client, options: Namespace, screen: Screen) -> int:
     """Render the file once or, with ``--watch``, until a signal arrives."""
-    if str(options.output) == "-":
-        raise CommandError(USAGE, "the output must be a file, not standard output")
+    if _is_preview(options) and (options.watch or options.validate or options.command):
+        line = (
+            "the output - is only a preview; omit --watch, --validate and the command"
+        )
+        raise CommandError(USAGE, line)
     for command in filter(None, (options.validate, options.command)):
         check_executable(command[0])
     try:
@@ -36,16 +46,43 @@ async def render(client: Client, options: Namespace, screen: Screen) -> int:
     with suppress(OSError):
         if options.output.samefile(options.template):
             raise CommandError(USAGE, "the output would overwrite the template")
-    settings = Settings(client, options, options.prefix)
+    prefixes = [_split_name(typed)[1] for typed in options.prefix]
+    settings = Settings(client, options, prefixes, _optional_prefixes(options))
     try:
         await _Renderer(template, settings, options, screen).run()
     except CommandError as stop:
+        if not options.watch or options.signals.ending is None:
+            raise
         # Ctrl-C is the normal way to end a watch.
-        if not (options.watch and stop.status == INTERRUPTED):
+        if stop.status != INTERRUPTED:
+            name = signal.Signals(options.signals.ending.number).name
+            screen.error(f"hraftd render: stopped watching because of {name}")
             raise
     finally:
         await settings.close()
     return DONE
+
+
+def _is_preview(options: Namespace) -> bool:
+    return str(options.output) == "-"
+
+
+def _split_name(typed: str) -> tuple[str, str]:
+    """Return the template's variable for a ``--prefix``, and the prefix itself."""
+    named = re.fullmatch("([A-Za-z_][A-Za-z0-9_]*)=(.*)", typed, re.DOTALL)
+    return ("keys", typed) if named is None else (named[1], named[2])
+
+
+def _optional_prefixes(options: Namespace) -> list[str]:
+    """Return the prefixes that ``--optional`` selects, by name or as they are typed."""
+    pairs = [_split_name(typed) for typed in options.prefix]
+    optional = []
+    for wanted in options.optional:
+        found = [prefix for name, prefix in pairs if wanted in (name, prefix)]
+        if not found:
+            raise CommandError(USAGE, f"--optional {wanted} matches no --prefix")
+        optional += found
+    return optional
 
 
 class _Renderer:
@@ -56,12 +93,15 @@ class _Renderer:
         self._settings = settings
         self._options = options
         self._screen = screen
-        self._file = OutputFile(options.output)
         #: Why the keys can no longer be followed.
         self._lost: Failure | None = None
+        #: Like the file's marker, which stays behind if a symbolic link is switched.
+        self._is_reload_due = False
 
     async def run(self) -> None:
         signals = self._options.signals
+        if self._options.watch:
+            signals.on_reload = self._read_template_again
         await signals.interruptible(self._settings.start(self._record_loss))
         if not self._options.watch:
             try:
@@ -75,6 +115,15 @@ class _Renderer:
 
     def _record_loss(self, failure: Failure) -> None:
         self._lost = failure
+        self._settings.changes.record()
+
+    def _read_template_again(self) -> None:
+        try:
+            self._template = Template(self._options.template)
+        except InvalidTemplate as error:
+            self._say(f"{error}; the previous template stays in use")
+        else:
+            self._say(f"read {self._options.template} again")
         self._settings.changes.record()
 
     async def _try_update(self) -> None:
@@ -92,23 +141,38 @@ class _Renderer:
 
     async def _update(self) -> None:
         options = self._options
-        keys: dict[str, str] = {}
-        for prefix, layer in await options.signals.interruptible(self._settings.read()):
-            keys |= {key.removeprefix(prefix): value for key, value in layer.items()}
-        content = self._template.render(keys)
+        content = self._template.render(await self._read_variables())
+        if _is_preview(options):
+            return self._preview(content.decode())
         try:
-            if not self._file.has(content):
-                await self._replace(content)
-            if options.command and exists(self._file.reload_marker):
+            file = OutputFile(options.output)
+            if not file.has(content):
+                await self._replace(file, content)
+            if options.command and (self._is_reload_due or exists(file.reload_marker)):
                 await self._run(options.command)
-                self._file.reload_marker.unlink(missing_ok=True)
+                self._is_reload_due = False
+                file.reload_marker.unlink(missing_ok=True)
         except OSError as error:
             line = f"cannot write {options.output}: {error.strerror}"
             raise CommandError(NOT_RUN, line) from error
 
-    async def _replace(self, content: bytes) -> None:
+    async def _read_variables(self) -> dict[str, dict[str, str]]:
+        layers = await self._options.signals.interruptible(self._settings.read())
+        variables: dict[str, dict[str, str]] = {}
+        for typed, (prefix, layer) in zip(self._options.prefix, layers, strict=True):
+            name, _ = _split_name(typed)
+            keys = variables.setdefault(name, {})
+            keys |= {key.removeprefix(prefix): value for key, value in layer.items()}
+        return variables
+
+    def _preview(self, text: str) -> None:
+        if self._screen.is_terminal:
+            text = printable(text.replace("\r\n", "\n"), keep="\n\t")
+        self._screen.exact(text)
+
+    async def _replace(self, file: OutputFile, content: bytes) -> None:
         options = self._options
-        with self._file.staged(content) as draft:
+        with file.staged(content) as draft:
             if options.validate:
                 command = [word.replace("{}", str(draft)) for word in options.validate]
                 try:
@@ -118,19 +182,27 @@ class _Renderer:
                         raise
                     raise CommandError(NOT_RUN, self._unchanged(error)) from error
             if options.command:
-                self._file.reload_marker.touch(0o600)
+                file.reload_marker.touch(0o600)
+        self._is_reload_due = True
         self._say(f"wrote {options.output}")
 
     async def _run(self, command: Sequence[str]) -> None:
         """Run a command, and raise :exc:`CommandError` with its status if it fails."""
-        outcome = await run_hook(command, self._options, self._say)
+        options = self._options
+        # Without --watch, the command may be the server itself.
+        timeout = options.command_timeout or (
+            _COMMAND_TIMEOUT if options.watch else inf
+        )
+        outcome = await run_hook(command, options, self._say, timeout)
         if outcome.status != DONE:
-            if (ending := self._options.signals.ending) is not None:
+            if (ending := options.signals.ending) is not None:
                 raise CommandError(ending.status, "")
             line = describe_failure(command, outcome)
             raise CommandError(outcome.status or NOT_RUN, line)
 
     def _unchanged(self, error: Exception) -> str:
+        if _is_preview(self._options):
+            return str(error)
         return f"{error}; {self._options.output} stays as it is"
 
     def _say(self, text: str) -> None:

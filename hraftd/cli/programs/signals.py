@@ -8,7 +8,8 @@ and ``run`` clean up and then die by SIGINT, so that a calling shell script stop
 Once hraftd has forwarded a signal, it normally does not start the command again.
 SIGHUP, SIGUSR1 and SIGUSR2 are exceptions, because they are commonly used to make a
 server reload: ``hraftd run`` forwards these signals and carries on as before, or
-ignores them if the command is not running.
+ignores them if the command is not running. ``hraftd render --watch`` takes them as a
+request to read its template again.
 """
 
 from __future__ import annotations
@@ -60,6 +61,7 @@ class Signals:
     :ivar was_interrupted: whether SIGINT was among the signals received.
     :ivar allows_reload: whether SIGHUP, SIGUSR1 and SIGUSR2 are only forwarded, rather
         than treated as requests to terminate.
+    :ivar on_reload: if set, it is called for those signals instead of the listeners.
     """
 
     def __init__(self, reactor: Any) -> None:
@@ -68,20 +70,26 @@ class Signals:
         self.ending: Signal | None = None
         self.was_interrupted = False
         self.allows_reload = False
+        self.on_reload: Callable[[], object] | None = None
         #: Set by the thread that waits for signals, if there is one; see :meth:`flush`.
         self._flushed: Event | None = None
 
-    def install(self) -> None:
+    def install(self, *, needs_hangup: bool = False) -> None:
         """
         Install the signal handlers for the rest of this process's life.
 
         Call this before starting any threads.
+
+        :param needs_hangup: whether to receive SIGHUP even under ``nohup``.
         """
         known = [getattr(signal, name, None) for name in (*_ENDING, *_RELOADING)]
         # Signals that are ignored, as under nohup, stay ignored for the program too.
         numbers = [
             one for one in known if one and signal.getsignal(one) != signal.SIG_IGN
         ]
+        if needs_hangup and sys.platform != "win32":
+            self.allows_reload = True
+            numbers.append(signal.SIGHUP)
         if sys.platform == "linux":
             # A handler cannot tell who has sent a signal, but sigwaitinfo can.
             numbers.append(signal.SIGURG)
@@ -120,6 +128,9 @@ class Signals:
         if received.number == signal.SIGINT:
             self.was_interrupted = True
         is_reload = signal.Signals(received.number).name in _RELOADING
+        if is_reload and self.on_reload is not None:
+            self._reactor.callFromThread(self.on_reload)
+            return
         if self.ending is None and not (is_reload and self.allows_reload):
             self.ending = received
         self._reactor.callFromThread(self._notify, received)

@@ -1,7 +1,10 @@
-"""``hraftd render``: its templates, its file, and its commands on a simulated clock."""
+"""``hraftd render``: its options, its file, and its commands on a simulated clock."""
 
+import errno
+import glob
 import os
 import stat
+import struct
 import sys
 from pathlib import Path
 from shlex import quote
@@ -9,10 +12,7 @@ from shlex import quote
 import pytest
 
 from hraftd.cli.exit_codes import NOT_RUN, USAGE
-from hraftd.cli.programs import template
-from hraftd.cli.programs.settings import UnusableKeys
-from hraftd.cli.programs.template import InvalidTemplate, Template
-from hraftd.common.paths import MAX_TEXT_FILE_BYTES
+from tests.cli import Terminal
 from tests.cli.programs import posix_only
 from tests.cli.programs.world import world
 
@@ -30,92 +30,6 @@ VALIDATE = f"--validate {quote(f'{PROGRAM} {{}}')}"
 def directory(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     Path("site.j2").write_text('server {{ keys["upstream/host"] }};\n')
-
-
-def rendered(text, encoding="utf-8", **keys):
-    Path("t").write_bytes(text.encode(encoding))
-    return Template(Path("t")).render(keys).decode()
-
-
-# Templates.
-
-
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
-def test_template_that_was_saved_on_windows_gives_the_same_file(encoding):
-    text = "\xe9 {{ keys.a }}\r\nend\r\n"
-    assert rendered(text, encoding, a="1\r\n2") == "\xe9 1\r\n2\nend\n"
-
-
-def test_values_are_never_evaluated():
-    assert rendered("{{ keys.a }}", a="{{ 1 + 1 }} <&>") == "{{ 1 + 1 }} <&>"
-
-
-@pytest.mark.parametrize(
-    "text",
-    [
-        '{{ keys["gone"] }}',
-        '{{ keys["items"] }}',
-        "{{ keys.gone }}",
-        "{{ keys.values }}",
-        '{{ keys.get("gone") }}',
-        '{{ keys.get("gone") ~ ":80" }}',
-        '{{ keys.get("gone") | upper }}',
-        '{{ keys.get("gone") | int }}',
-        '{{ [keys.get("gone"), "b"] | join(",") }}',
-        '{{ [keys["gone"]] }}',
-        '{{ keys["gone"] | int }}',
-        '{{ "a" ~ keys["gone"] }}',
-        '{% if keys["gone"] %}{% endif %}',
-        "{{ kyes }}",
-    ],
-)
-def test_missing_key_is_an_error_that_names_its_line(text):
-    with pytest.raises(UnusableKeys, match=r"^t, line 2: "):
-        rendered(f"\n{text}", a="1")
-
-
-def test_template_can_provide_for_a_missing_key():
-    text = '{{ keys["b"] | default(1) }} {{ keys.get("b", 2) }} {{ "b" in keys }}'
-    assert rendered(text, a="") == "1 2 False"
-
-
-@pytest.mark.parametrize(
-    "expression",
-    [
-        'keys.get("b") or 1',
-        'keys.get("b") | default(1)',
-        '0 if keys.get("b") == "on" else 1',
-        '1 if keys.get("b") is none else 0',
-        '1 if keys.get("b") == none else 0',
-        '0 if keys.get("b") != none else 1',
-        '1 if keys.get("b", none) is none else 0',
-        '0 if keys.get("a") is none else 1',
-    ],
-)
-def test_template_can_test_the_result_of_get(expression):
-    assert rendered(f"{{{{ {expression} }}}}", a="") == "1"
-
-
-def test_template_can_loop_in_order_and_include_a_file_beside_it():
-    Path("part").write_text("{{ name }}={{ value }} ")
-    text = '{% for name, value in keys.items() %}{% include "part" %}{% endfor %}'
-    assert rendered(text, b="2", a="1") == "a=1 b=2 "
-
-
-def test_invalid_and_oversized_templates_are_refused(monkeypatch):
-    with pytest.raises(InvalidTemplate, match=r"^t, line 2: "):
-        rendered("\n{% if %}")
-    with pytest.raises(InvalidTemplate, match="not valid UTF-8"):
-        rendered("caf\xe9 au lait", "latin-1")
-    assert rendered("x" * MAX_TEXT_FILE_BYTES)
-    with pytest.raises(InvalidTemplate, match="larger than 8 MiB"):
-        rendered("x" * (MAX_TEXT_FILE_BYTES + 1))
-    monkeypatch.setattr(template, "MAX_OUTPUT_CHARACTERS", 100)
-    with pytest.raises(UnusableKeys, match="too large"):
-        rendered("{% for _ in range(10**12) %}x{% endfor %}")
-
-
-# The command.
 
 
 def test_missing_key_or_an_empty_prefix_keeps_the_old_file(world):
@@ -146,7 +60,8 @@ def test_new_file_is_private_and_an_old_one_keeps_its_access_and_links(world):
 def test_mistaken_arguments_change_nothing(world):
     world.type("set nginx/upstream/host a")
     assert world.shell.run("render site.j2 site.j2 --prefix nginx").status == USAGE
-    assert world.shell.run("render site.j2 - --prefix nginx").status == USAGE
+    assert world.shell.run("render site.j2 - --prefix nginx --watch").status == USAGE
+    assert world.shell.run(f"{RENDER} --optional other").status == USAGE
     assert world.shell.run(f"{RENDER} --validate 'nginx -t'").status == USAGE
     for files in ("site.j2 .", "site.j2 gone/site.conf", "gone site.conf"):
         assert world.shell.run(f"render {files} --prefix nginx").status == NOT_RUN
@@ -209,6 +124,147 @@ def test_file_never_shows_half_of_a_transaction_across_prefixes(world):
     world.type("import both.json")
     world.settle(10)
     assert (len(world.programs), OUTPUT.read_text()) == (2, "1 1")
+    world.end_program()
+
+
+def test_named_prefixes_are_kept_apart_and_may_be_optional(world):
+    Path("site.j2").write_text("{{ keys.a }} {{ cart.a }} {{ extra | length }}")
+    world.type("set env=prod/a 1", "set base/a 2", "set cart/a 3")
+    line = "render site.j2 - --prefix keys=env=prod --prefix cart=base"
+    line += " --prefix cart=cart --prefix extra=none"
+    assert "'none/'" in world.shell.run(line).err
+    for optional in "extra", "none":
+        assert world.shell.run(f"{line} --optional {optional}").out == "1 3 0"
+    assert "'typo/'" in world.shell.run(f"{line} --prefix typo --optional extra").err
+
+
+def test_keys_are_undefined_if_every_prefix_has_a_name(world):
+    Path("site.j2").write_text("{% for name in keys %}{% endfor %}")
+    world.type("set prod/a 1")
+    ran = world.shell.run("render site.j2 - --prefix env=prod")
+    assert "'keys' is undefined" in ran.err
+
+
+def test_preview_writes_no_file_and_is_escaped_only_on_a_terminal(world):
+    world.type("set nginx/upstream/host '\x1b'")
+    preview = "render site.j2 - --prefix nginx"
+    assert world.shell.run(preview).out == "server \x1b;\n"
+    world.shell.output = Terminal
+    assert world.shell.run(preview).out == "server \\x1b;\n"
+    assert os.listdir() == ["site.j2"]
+
+
+def acl(user):
+    """Return the attribute that lets the owner write, and one other user read."""
+    entries = (1, 6, -1), (2, 4, user), (4, 0, -1), (16, 4, -1), (32, 0, -1)
+    return struct.pack("<I", 2) + b"".join(struct.pack("<HHi", *it) for it in entries)
+
+
+def access():
+    attributes = {name: os.getxattr(OUTPUT, name) for name in os.listxattr(OUTPUT)}
+    return OUTPUT.stat().st_mode, attributes
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="uses extended attributes")
+@pytest.mark.parametrize("has_acl", [False, True])
+def test_file_keeps_its_acl_and_inherits_none(world, has_acl):
+    OUTPUT.touch(0o640)
+    try:
+        os.setxattr(".", "system.posix_acl_default", acl(4002))
+    except OSError:
+        pytest.skip("the file system has no ACLs")
+    if has_acl:
+        os.setxattr(OUTPUT, "system.posix_acl_access", acl(4001))
+    before = access()
+    world.type("set nginx/upstream/host a", RENDER)
+    assert (OUTPUT.read_text(), access()) == ("server a;\n", before)
+
+
+@posix_only
+@pytest.mark.parametrize(
+    ("method", "number", "advice"),
+    [
+        ("touch", errno.EROFS, "make the directory writable"),
+        ("chmod", errno.EPERM, "run hraftd as root"),
+        ("replace", errno.EBUSY, "mount its directory"),
+    ],
+)
+def test_file_that_cannot_be_replaced_is_refused_with_advice(
+    world, monkeypatch, method, number, advice
+):
+    def refuse(path, argument):
+        if method == "replace" and argument.name != OUTPUT.name:
+            return os.replace(path, argument)
+        raise OSError(number, os.strerror(number))
+
+    OUTPUT.write_text("old")
+    world.type("set nginx/upstream/host a")
+    monkeypatch.setattr(Path, method, refuse)
+    assert advice in world.shell.run(RENDER).err
+    assert (OUTPUT.read_text(), len(os.listdir())) == ("old", 2)
+
+
+def test_file_with_another_hard_link_is_refused(world):
+    OUTPUT.write_text("old")
+    os.link(OUTPUT, "other")
+    world.type("set nginx/upstream/host a")
+    assert "other hard links" in world.shell.run(RENDER).err
+    os.unlink("other")
+    world.type(RENDER)
+
+
+def test_draft_is_hidden_beside_the_file_and_has_its_extension(world):
+    world.type("set nginx/upstream/host a")
+    world.shell.begin(f"{RENDER} {VALIDATE}")
+    world.settle()
+    draft = Path(world.programs[-1].command[1])
+    assert (draft.suffix, draft.parent) == (".conf", Path.cwd())
+    assert glob.glob("*.conf") == []
+    world.end_program()
+
+
+@posix_only
+def test_watch_follows_a_link_that_is_switched_even_during_a_validation(world):
+    def switch(release):
+        Path(release).mkdir()
+        Path("next").symlink_to(release)
+        Path("next").replace("current")
+
+    switch("first")
+    world.type("set nginx/upstream/host a")
+    world.begin(f"render site.j2 current/site.conf --prefix nginx --watch {VALIDATE}")
+    switch("second")
+    world.end_program()
+    world.settle()
+    world.end_program()
+    world.end_program()
+    assert (os.listdir("second"), "wrote" in world.errors) == (["site.conf"], True)
+    assert not Path("first/site.conf").exists()
+
+
+@pytest.mark.parametrize(("option", "limit"), [("", 60), ("--command-timeout 9s", 9)])
+def test_watch_stops_a_command_that_hangs_and_carries_on(world, option, limit):
+    world.type("set nginx/upstream/host a")
+    world.begin(f"{RENDER} --watch {option}")
+    world.type("set nginx/upstream/host b")
+    for _ in range(2):
+        world.settle((limit - 7) / 2)
+    assert not world.programs[0].is_stopping
+    world.settle(5)
+    assert world.programs[0].is_stopping
+    # A command may well exit with 0 on SIGTERM.
+    world.end_program(0)
+    assert f"timed out after {limit} s" in world.errors
+    assert OUTPUT.read_text() == "server b;\n"
+    world.end_program()
+
+
+def test_command_has_no_timeout_without_watch(world):
+    world.type("set nginx/upstream/host a")
+    world.shell.begin(f"{RENDER} -- {PROGRAM}")
+    world.settle(35)
+    world.settle(35)
+    assert not world.programs[0].is_stopping
     world.end_program()
 
 

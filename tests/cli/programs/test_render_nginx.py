@@ -62,6 +62,15 @@ def test_nginx_follows_valid_changes_and_never_sees_an_invalid_one(
         assert "return 202;" in output.read_text()
         client.set(f"{key}status", "203")
         until(lambda: status() == 203, "nginx has reloaded the corrected file")
+        template.write_text("{% if %}")
+        watching.send(signal.SIGHUP)
+        until(lambda: "previous template stays" in watching.text, "it is refused")
+        template.write_text(TEMPLATE.replace('["status"]', '["status"] | int + 1'))
+        watching.send(signal.SIGHUP)
+        until(lambda: status() == 204, "nginx serves the edited template")
+        watching.send(signal.SIGTERM)
+        assert watching.ended() == 128 + signal.SIGTERM
+        assert "stopped watching because of SIGTERM" in watching.text
     finally:
         # SIGKILL would leave the workers running.
         server.send(signal.SIGTERM)

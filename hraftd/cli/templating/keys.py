@@ -1,0 +1,116 @@
+"""The variables that hold keys, in which nothing missing goes unnoticed."""
+
+from __future__ import annotations
+
+from functools import cached_property
+from typing import TYPE_CHECKING
+
+from jinja2 import StrictUndefined, Undefined
+
+from hraftd.cli.config_files.tree import MAX_DEPTH
+from hraftd.cli.templating.values import Value
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+
+class Missing(StrictUndefined):
+    """A missing value, which does not appear as ``Undefined`` in a list either."""
+
+    __repr__ = StrictUndefined._fail_with_undefined_error
+
+
+class _Optional(Undefined):
+    """What ``keys.get`` finds for a missing key: a ``None`` that cannot become text."""
+
+    __str__ = __repr__ = __iter__ = __len__ = Undefined._fail_with_undefined_error
+
+    def __eq__(self, other: object) -> bool:
+        return is_none(other)
+
+    def __hash__(self) -> int:
+        return hash(None)
+
+
+def is_none(value: object) -> bool:
+    return value is None or isinstance(value, _Optional)
+
+
+class Keys(dict[str, object]):
+    """
+    Keys by their names, in order.
+
+    A lookup also finds a *section*: the keys ``db/host`` and ``db/port`` are the
+    mapping ``db`` that they were imported from.
+    """
+
+    def __init__(
+        self, texts: Mapping[str, str], noun: str = "key", path: str = ""
+    ) -> None:
+        """:param path: the name of the section with its slash, if this is one."""
+        self._texts = texts
+        self._noun = noun
+        self._path = path
+        members: dict[str, object] = {
+            name: Value(text, f"the {noun} {path + name!r}")
+            for name, text in texts.items()
+            if not self._is_section or "/" not in name
+        }
+        if self._is_section:
+            members = self._sections | members
+        super().__init__(sorted(members.items()))
+
+    @property
+    def _is_section(self) -> bool:
+        """Whether members are nested. Beyond an import's depth, they are flat again."""
+        return 0 < self._path.count("/") <= MAX_DEPTH
+
+    @cached_property
+    def _sections(self) -> dict[str, Keys]:
+        groups: dict[str, dict[str, str]] = {}
+        for name, text in self._texts.items():
+            first, slash, rest = name.partition("/")
+            if slash:
+                groups.setdefault(first, {})[rest] = text
+        return {
+            name: Keys(texts, self._noun, f"{self._path}{name}/")
+            for name, texts in groups.items()
+        }
+
+    @cached_property
+    def _has_empty_names(self) -> bool:
+        """Whether a name in the file must have had a slash, as ``/api`` has."""
+        return any("" in name.split("/") for name in self._texts)
+
+    def _find(self, name: object) -> object:
+        # A number is a name in YAML.
+        text = str(name)
+        found = super().get(text)
+        if found is None:
+            first, slash, rest = text.partition("/")
+            found = self._sections.get(first)
+            if found is not None and slash:
+                return found._find(rest)
+        if isinstance(found, Keys) and found._has_empty_names:
+            raise ValueError(
+                f"the names under {found._path!r} contain slashes, so their nesting is "
+                "unknown; use their full names"
+            )
+        return found
+
+    def _lacks(self, name: object) -> str:
+        return f"there is no {self._noun} {f'{self._path}{name}'!r}"
+
+    def __contains__(self, name: object) -> bool:
+        return self._find(name) is not None
+
+    def __getitem__(self, name: str) -> object:
+        found = self._find(name)
+        return Missing(self._lacks(name)) if found is None else found
+
+    def get(self, name: str, default: object = None) -> object:
+        found = self._find(name)
+        if found is None:
+            return _Optional(self._lacks(name)) if default is None else default
+        # After ``get``, ``is none`` asks whether the key exists, not if it is null.
+        return "" if isinstance(found, Value) and found == "" else found
