@@ -13,10 +13,12 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import pytest
+from attrs import evolve
 from twisted.logger import capturedLogs, formatEvent
 
 from hraftd.cli.etcd import command, flags, tuning
 from hraftd.cli.etcd.flags import FlagError
+from hraftd.cli.etcd.sources import complete, parse_command_line
 from hraftd.cli.etcd.translation import EtcdOptions
 from hraftd.cli.etcd.tuning import log_targets_of
 from hraftd.common.etcd_version import DEFAULT_ETCD_VERSION
@@ -70,6 +72,7 @@ OTHERS = [
     "experimental-warning-unary-request-duration",
     "feature-gates",
     "log-format",
+    "log-output",
 ]
 
 TRIO = "--name a --initial-cluster a=http://a:1,b=http://b:1,c=http://c:1"
@@ -124,8 +127,57 @@ def test_repeated_cors_adds_to_the_list() -> None:
 
 def test_default_of_etcd_never_stops_the_start() -> None:
     for name in (*flags.UNSUPPORTED, *flags.RESTRICTED, "cors", "tls-min-version"):
-        if default := DEFAULTS.get(name):
-            settings_for(f"--{name}={default}")
+        # A lifetime of tokens is refused even if it is etcd's default.
+        if name != "auth-token-ttl" and (default := DEFAULTS.get(name)):
+            settings_for(f"--{name}={default.replace('math.MaxUint32', '4294967295')}")
+
+
+@pytest.mark.parametrize(
+    "flag",
+    [
+        "auth-token-ttl=2",
+        "auth-token-ttl=300",
+        "auth-token=jwt,ttl=10m",
+        "bcrypt-cost=17",
+        "enable-grpc-gateway=false",
+        "experimental-max-learners=1",
+        "max-concurrent-streams=100",
+    ],
+)
+def test_restriction_that_is_not_enforced_is_refused_from_every_source(flag):
+    name, _, value = flag.partition("=")
+    Path("f").write_text(f"{name}: {value}")
+    sources = (
+        (f"--{flag}", {}),
+        ("--config-file f", {}),
+        ("", {variable_for(name): value}),
+    )
+    for line, variables in sources:
+        with pytest.raises(FlagError, match=f"--{name} "):
+            settings_for(line, **variables)
+
+
+def test_highest_usable_bcrypt_cost_is_honoured():
+    assert settings_for("--bcrypt-cost=16").limits.min_bcrypt_cost == 16
+
+
+def test_log_output_of_etcd_3_4_is_a_real_setting():
+    Path("f").write_text("log-output: [stdout]\nlog-outputs: [default]")
+    for given in (
+        complete({"config-file": "f"}, {}),
+        complete({}, {"ETCD_LOG_OUTPUT": "stdout"}),
+        parse_command_line(["--log-output=stdout"]),
+    ):
+        assert log_targets_of(given) == ["stdout"]
+
+
+@pytest.mark.parametrize(
+    ("more", "warns"),
+    [("ca", True), ("ca --peer-cert-allowed-cn a", False), ("other", False)],
+)
+def test_authority_that_clients_share_with_peers_causes_a_warning(more, warns):
+    line = f"{TLS} {PEER_TLS} --trusted-ca-file ca --peer-trusted-ca-file {more}"
+    assert ("share an authority" in warnings_for(line)[1]) == warns
 
 
 def test_flags_with_a_boolean_default_take_no_separate_value() -> None:
@@ -151,8 +203,9 @@ def test_each_flag_has_an_effect_or_is_named_in_the_log_or_an_error() -> None:
 
     usual, _ = outcome("")
     ignored = "self-signed-cert-validity", *flags.IGNORED, *flags.UNSUPPORTED
-    # The command itself opens the log.
-    for name in DEFAULTS.keys() - {"log-outputs"}:
+    # The command itself opens the log, and the other flag needs TLS to have an effect.
+    apart = {"log-outputs", "experimental-peer-skip-client-san-verification"}
+    for name in DEFAULTS.keys() - apart:
         value = "777777"
         if name in flags.BOOLEAN:
             limited = flags.UNSUPPORTED | flags.RESTRICTED
@@ -361,8 +414,10 @@ def test_flags_may_be_spelled_as_in_etcd_3_6() -> None:
         settings_for(**{variable_for(flag): "5s"}),
     ):
         assert settings.limits.max_idle_seconds == 5
-    _, warning = warnings_for("--peer-skip-client-san-verification=false")
-    assert "san-verification is ignored" in warning
+    line = f"{PEER_TLS} --peer-trusted-ca-file ca"
+    assert settings_for(line).etcd.peer_files.verifies_addresses
+    skipping = settings_for(f"{line} --peer-skip-client-san-verification")
+    assert not skipping.etcd.peer_files.verifies_addresses
 
 
 def test_default_initial_cluster_suits_any_name() -> None:
@@ -372,7 +427,8 @@ def test_default_initial_cluster_suits_any_name() -> None:
 
 def test_limit_on_operations_admits_three_full_lists_and_is_never_lowered() -> None:
     assert settings_for("--max-txn-ops 20000").limits.max_operations == 3 * 20000
-    assert settings_for("--max-txn-ops 128").limits == settings_for().limits
+    limits = settings_for("--max-txn-ops 128").limits
+    assert limits == evolve(settings_for().limits, max_etcd_list=128)
 
 
 def test_configuration_file_replaces_other_flags_unless_they_concern_security() -> None:

@@ -153,6 +153,18 @@ def test_peer_port_admits_only_the_allowed_names(cluster: EtcdCommandCluster) ->
     until_logged("none of the allowed names", nodes[0])
 
 
+def test_peer_port_refuses_a_certificate_for_another_host(cluster):
+    other = cluster.authorities["peer"].issue(["*.app.test"])
+    (cluster.directory / "app.pem").write_bytes(other)
+    strict = cluster.start("a", members="ab")
+    lax = cluster.start("b", "--peer-skip-client-san-verification", members="ab")
+    until_logged(READY, strict, lax)
+    assert ask(cluster.peer["a"], cluster.tls("peer"), "/status")[0] == 200
+    assert ask(cluster.peer["a"], cluster.tls("app"), "/status")[0] == 0
+    until_logged("start this node with --peer-skip-client-san-verification", strict)
+    assert ask(cluster.peer["b"], cluster.tls("app"), "/status")[0] == 200
+
+
 def test_authentication_needs_an_unstarted_member_to_be_removed(
     cluster: EtcdCommandCluster,
 ) -> None:

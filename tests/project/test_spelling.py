@@ -38,7 +38,6 @@ EXEMPT = {
     "hraftd-etcd has checked the values that it passes on as these options": """
         node/options/conversion.py node/options/declarations.py
     """,
-    "hraftd recover prints it, and cannot know how the node runs": "node/recovery.py",
 }
 
 

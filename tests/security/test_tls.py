@@ -11,6 +11,7 @@ from weakref import ref
 import pytest
 from pytest_twisted import ensureDeferred
 from twisted.internet import reactor
+from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IPushProducer
 from twisted.internet.threads import deferToThread
 from zope.interface import implementer, providedBy
@@ -102,6 +103,32 @@ async def test_batched_responses_are_sent_before_later_writes_and_before_closing
     await client.over.addTimeout(10, reactor)
     assert client.heard.endswith(b"56")
     await server.close()
+
+
+@pytest.mark.parametrize("is_admitted", [True, False])
+@ensureDeferred
+async def test_no_data_passes_until_the_client_is_verified(is_admitted) -> None:
+    asked, verdict = Deferred(), Deferred()
+
+    async def verify(_, host):
+        asked.callback(host)
+        if not await verdict:
+            raise ssl.SSLError(0, "not you")
+
+    server = Server(verify=verify)
+    await server.listen()
+    client = await server.connect(contexts.for_clients(CA))
+    client.transport.write(b"early")
+    assert await asked.addTimeout(10, reactor) == "127.0.0.1"
+    assert server.made[0].heard == b""
+    verdict.callback(is_admitted)
+    if is_admitted:
+        client.transport.write(b" late")
+        assert await server.made[0].hear(10) == b"early late"
+    else:
+        await client.over.addTimeout(10, reactor)
+        assert (server.made[0].heard, server.failures) == (b"", ["not you"])
+    await server.close(client)
 
 
 @ensureDeferred

@@ -153,7 +153,7 @@ def _replace_with_file(others: dict[str, str]) -> dict[str, str]:
     for name, value in others.items():
         if given.get(name) != value:
             is_harmless = (
-                name in (*flags.UNSUPPORTED, *flags.SELF_SIGNING) or value == "false"
+                name in (*flags.UNSUPPORTED, *flags.OVERRIDABLE) or value == "false"
             )
             is_dropped = name in flags.HONOURED and name not in given
             if (is_dropped or flags.is_about_security(name)) and not is_harmless:

@@ -82,14 +82,22 @@ def certificates_of(
         raise FlagError(f"an https URL needs {flags[0]} and {flags[1]}, or {automatic}")
     if auth == "true" and ca is None:
         raise FlagError(f"{flags[3]} needs {flags[2]}")
+    if prefix and ca and allowed is None and ca == given.get("trusted-ca-file"):
+        _log.warn(
+            "clients and peers share an authority, so a client can pose as a member if "
+            "its certificate names no host, or the client's own; list the members in "
+            "--peer-cert-allowed-cn"
+        )
     ciphers = _offered(suites, ports[0].flag)
     if listed and not ciphers:
         least = ssl.TLSVersion.TLSv1_3
         if least > most:
             raise FlagError("--cipher-suites has no usable suite for TLS 1.2; add one")
-    return CertificateFiles(
+    skips = given.get("experimental-peer-skip-client-san-verification") == "true"
+    files = CertificateFiles(
         cert, key, ca, least, most, ciphers, auth == "true", allowed, self_signed
     )
+    return files._replace(verifies_addresses=bool(prefix and ca and not skips))
 
 
 def _years(given: Mapping[str, str]) -> int:

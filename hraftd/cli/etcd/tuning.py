@@ -14,6 +14,7 @@ from hraftd.node.gateway.limits import Limits
 from hraftd.node.options.conversion import LEAST_QUOTA_BYTES, MAX_ELECTION_SECONDS
 from hraftd.node.resources.memory import memory_limit
 from hraftd.node.resources.quota_limit import largest_quota
+from hraftd.security.passwords import MAX_COST
 from hraftd.server.leadership.leases import LEASE_TICKS
 from hraftd.server.timers import TICK
 
@@ -78,18 +79,32 @@ def _log_format(flags: Mapping[str, str]) -> str:
 
 def log_targets_of(flags: Mapping[str, str]) -> list[str]:
     """Return each destination of the log once."""
-    names = map(str.strip, flags.get("log-outputs", "").split(","))
+    given = flags.get("log-outputs", "default")
+    if given == "default":
+        # etcd 3.4 still has the flag's former name.
+        given = flags.get("log-output", given)
+    names = map(str.strip, given.split(","))
     return sorted({_STREAMS.get(name, name) for name in names if name}) or ["stderr"]
 
 
 def limits_of(flags: Mapping[str, str], usual: Limits) -> Limits:
     """Return a node's usual limits, as changed by the flags."""
-    # etcd limits each of a transaction's three lists, and hraftd their sum.
-    most = max(usual.max_operations, 3 * int(_amount(flags, "max-txn-ops")))
+    # etcd limits each of a transaction's three lists, and hraftd also their sum.
+    each = max(int(_amount(flags, "max-txn-ops")), 0)
+    most = max(usual.max_operations, 3 * each)
     flag = "experimental-watch-progress-notify-interval"
     seconds = _amount(flags, flag, lambda text: float(parse_duration(text)))
     interval = max(seconds or usual.max_idle_seconds, _LEAST_PROGRESS_INTERVAL)
-    return evolve(usual, max_operations=most, max_idle_seconds=interval)
+    cost = int(_amount(flags, "bcrypt-cost"))
+    if cost > MAX_COST:
+        raise FlagError(f"--bcrypt-cost must be at most {MAX_COST}")
+    return evolve(
+        usual,
+        max_operations=most,
+        max_etcd_list=each or inf,
+        max_idle_seconds=interval,
+        min_bcrypt_cost=cost,
+    )
 
 
 def options_of(flags: Mapping[str, str]) -> list[str]:

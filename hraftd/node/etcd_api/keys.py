@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
+from math import inf
 from typing import TYPE_CHECKING, NamedTuple, cast
 
 import msgspec
@@ -21,7 +22,12 @@ from hraftd.node.etcd_api.rights import (
 from hraftd.node.gateway.forwarding import OnFollower
 from hraftd.node.kv.commands import Set, Transaction
 from hraftd.node.kv.conditions import Absent, ChangedAt
-from hraftd.node.kv.etcd.checks import check_no_duplicates, check_part, parts_of
+from hraftd.node.kv.etcd.checks import (
+    check_no_duplicates,
+    check_part,
+    longest_list,
+    parts_of,
+)
 from hraftd.node.kv.etcd.errors import future_revision, revision_compacted
 from hraftd.node.kv.etcd.layout import COMPACTED, KEYS, name_of, span_of
 from hraftd.node.kv.etcd.requests import DeleteRange, Put, Range, Txn
@@ -167,6 +173,9 @@ class KeyService:
             may_write |= self._check(request, part, named)
             if number % _AT_ONCE == 0:
                 yield
+        longest = self._backend.limits.max_etcd_list
+        if longest < inf and longest_list(txn) > longest:
+            raise wire.etcd_refusal(400, wire.TOO_MANY_OPERATIONS)
         yield from check_no_duplicates(txn, self._backend.store.tuning.etcd_step_keys)
         return may_write
 
@@ -313,7 +322,7 @@ class KeyService:
         is_allowed = (
             put.key
             and len(put.value) <= limits.max_value_bytes
-            and limits.max_operations >= MAX_PARTS
+            and min(limits.max_operations, limits.max_etcd_list) >= MAX_PARTS
             and (user is None or user.rights.covers_name(name, is_write=True))
             and self.may_read_at_once(name, user)
         )

@@ -11,6 +11,7 @@ from __future__ import annotations
 import re
 import socket
 import ssl
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from attrs import frozen
@@ -21,6 +22,7 @@ from zope.interface import implementer
 
 from hraftd.client.transport.connections import new_agent
 from hraftd.common.periodic import Periodic
+from hraftd.node.etcd_startup.peer_addresses import verify_address
 from hraftd.node.etcd_startup.self_signed import ensure_certificate, expiry_warnings
 from hraftd.node.gateway.readiness import Readiness
 from hraftd.node.listening import CannotStart, Listener
@@ -107,8 +109,14 @@ class EtcdPorts:
 
     def other_listeners(self, peers: PeerFactory, site: HttpSite) -> list[Listener]:
         """Return the listeners for peers and for probes."""
+        files = self._settings.peer_files
+        verify = None
+        if files is not None and files.verifies_addresses:
+            verify = partial(verify_address, self._reactor)
         for_peers = [
-            self._listen(port, peers, self._for_peers, after_stop=peers.disconnect)
+            self._listen(
+                port, peers, self._for_peers, verify=verify, after_stop=peers.disconnect
+            )
             for port in self._settings.peers
         ]
         for_probes = [
@@ -123,6 +131,7 @@ class EtcdPorts:
         factory: Any,
         tls: OwnCertificates | None,
         load_shedder: LoadShedder | None = None,
+        verify: object = None,
         **hooks: Any,
     ) -> Listener:
         if port.has_tls:
@@ -133,6 +142,7 @@ class EtcdPorts:
                 self._reactor,
                 load_shedder,
                 describe=explain,
+                verify=verify,
             )
         option = f"--{port.flag}"
         return Listener(self._reactor, port.endpoint, factory, option=option, **hooks)

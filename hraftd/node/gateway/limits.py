@@ -20,5 +20,9 @@ class Limits:
     #: The number of conditions and operations in one transaction, limited for the same
     #: reason. Each costs more than setting a key.
     max_operations: int = 10_000
+    #: The length of each list in an etcd transaction, if ``--max-txn-ops`` is given.
+    max_etcd_list: float = inf
     #: Shortens the interval at which an idle watcher is sent the current index.
     max_idle_seconds: float = inf
+    #: Raises the cost at which the passwords of etcd's users are hashed.
+    min_bcrypt_cost: int = 0

@@ -10,6 +10,7 @@ from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 
 from hraftd.common.tuning import DEFAULT_TUNING
+from hraftd.node.gateway.limits import Limits
 from hraftd.node.web.context import Urls
 from tests.etcd_api import b64
 from tests.tools.sites import build_site
@@ -59,8 +60,14 @@ class ThreadClock(Clock):
 class EtcdNode(OneNode):
     """A single node with etcd's flags."""
 
-    def __init__(self, *, uses_common_names: bool = False, **options: Any) -> None:
-        super().__init__(ThreadClock(), QUICK)
+    def __init__(
+        self,
+        *,
+        uses_common_names: bool = False,
+        limits: Limits | None = None,
+        **options: Any,
+    ) -> None:
+        super().__init__(ThreadClock(), QUICK, limits=limits or Limits())
         urls = Urls("http", "http", uses_common_names)
         self.site = build_site(
             self.gateway, self.server, self.clock, urls=urls, **options

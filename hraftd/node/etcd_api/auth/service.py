@@ -84,7 +84,7 @@ class AuthService:
         gateway = self._context.gateway
         hashing = self._context.access.hashing
         salt = gateway.rng.randbytes(passwords.SALT_BYTES)
-        cost = gateway.tuning.bcrypt_cost
+        cost = max(gateway.tuning.bcrypt_cost, self._backend.limits.min_bcrypt_cost)
         return await hashing.run(passwords.hash_password, password, salt, cost)
 
 

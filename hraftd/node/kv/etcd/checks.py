@@ -23,6 +23,13 @@ MAX_NESTING = 32
 NESTED_TOO_DEEPLY = f"transactions are nested more than {MAX_NESTING} levels deep"
 
 
+def longest_list(txn: Txn) -> int:
+    """Return a transaction's size for etcd's limit, which nested lists add to."""
+    inner = (it.request_txn for it in txn.success + txn.failure if it.request_txn)
+    own = max(len(txn.compare), len(txn.success), len(txn.failure))
+    return own + max(map(longest_list, inner), default=0)
+
+
 def parts_of(
     request: KeyRequest, depth: int = 1
 ) -> Iterator[Compare | Range | Put | DeleteRange]:
