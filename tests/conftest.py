@@ -19,6 +19,7 @@ import os
 import random
 import re
 import signal
+import sys
 import time
 from functools import cache
 from importlib import metadata
@@ -135,6 +136,13 @@ def pytest_configure() -> None:
 def _seeded_jitter() -> None:
     """Make the jitter of the client's backoff the same in every run."""
     random.seed(SEED)
+
+
+@pytest.fixture(autouse=True)
+def _unthrottled_warnings() -> None:
+    """Keep the client's warnings in earlier tests from suppressing this test's."""
+    if (log := sys.modules.get("hraftd.client.log")) is not None:
+        log._throttle._topics.clear()
 
 
 def _names_tests(config: pytest.Config) -> bool:

@@ -39,7 +39,7 @@ def test_every_request_gets_the_clients_timeout_however_long_the_wait(value, lim
     world = RealWorld(timeout=timeout)
     world.pass_time(10 * timeout, step=timeout)
     key = "job/slots/0" if limit else "job"
-    world.result_of(world.client.set_all({key: value, "job/waiting~": ""}))
+    world.result_of(world.client.set_all({key: value, "job/waiting~": ""}, ttl=60))
     world.clock.callLater(0.3, world.client.delete, key)
     timeouts = record_timeouts(client := world.other)
     lock = client.semaphore("job", limit, 60) if limit else client.lock("job", 60)
@@ -52,7 +52,7 @@ def test_follow_up_requests_are_sent_even_if_the_first_has_used_up_the_timeout()
     client = distant_client(world, 0.06)
     client._session.timeout = 0.05
     leave(world, take(world, client.semaphore("job", 1, 60)))
-    world.result_of(world.client.set("job", "an ordinary value"))
+    world.result_of(world.client.set("job", "an ordinary value", ttl=60))
     assert not world.result_of(client.lock("job", 60, wait=0).acquire())
 
 

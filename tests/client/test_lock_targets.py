@@ -26,7 +26,8 @@ class Request(RealWorld):
 
     def __init__(self, held=()):
         super().__init__()
-        self.index = self.result_of(self.other.set_all(dict.fromkeys([*held, "k"], "")))
+        keys = dict.fromkeys([*held, "k"], "")
+        self.index = self.result_of(self.other.set_all(keys, ttl=600))
         self.slots = Slots(self.client, "job", LIMITS)
         self._requests = record_requests(self.client)
 

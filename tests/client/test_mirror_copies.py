@@ -16,7 +16,7 @@ class Restless(Mirrored):
     """A mirror that has new values at each read, and has replaced one of its keys."""
 
     def __init__(self) -> None:
-        super().__init__()
+        super().__init__("")
         self._numbers = count()
         self.latest = ""
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from twisted.internet.defer import Deferred, TimeoutError
 
-from hraftd.client import Exists, Get, LockLost, NotAcquired
+from hraftd.client import Exists, Get, LockLost, Refused
 from tests.client.real_world import RealWorld, leave, take
 
 pytestmark = pytest.mark.filterwarnings("error::RuntimeWarning")
@@ -45,12 +45,13 @@ def test_result_that_did_nothing_can_be_told_from_none(call, attribute):
 
 
 @pytest.mark.parametrize("overwrite", OVERWRITES.values(), ids=OVERWRITES)
-def test_release_logs_that_the_lock_was_overwritten(overwrite, caplog):
+def test_release_reports_that_the_lock_was_overwritten(overwrite, caplog):
     world = RealWorld()
     lock = take(world, world.client.lock("counter", TTL))
     world.result_of(overwrite(world.client, lock.condition.value))
     written = world.get("counter")
-    leave(world, lock)
+    with pytest.raises(LockLost, match="a write to the key of the same name"):
+        leave(world, lock)
     [message] = caplog.messages
     assert message.startswith("the lock 'counter' was lost")
     assert "such as 'locks/counter'" in message
@@ -67,30 +68,40 @@ def test_renewal_reports_that_the_lock_was_overwritten(overwrite):
         leave(world, lock)
 
 
-@pytest.mark.medium
-@pytest.mark.parametrize("value", ["1 or more", f"{'0' * 32} a former holder"])
-def test_wait_for_a_permanent_key_is_logged_once_and_goes_on(value, caplog):
+@pytest.mark.parametrize(
+    ("value", "wait"),
+    [("1 or more", 0), ("1 or more", None), (f"{'0' * 32} a former holder", None)],
+)
+def test_lock_on_a_permanent_key_is_refused(value, wait):
     world = RealWorld()
     world.result_of(world.other.set("counter", value))
-    acquiring = world.client.lock("counter", TTL).acquire()
-    world.pass_time(3 * TTL)
-    [message] = caplog.messages
-    assert "has no TTL" in message
-    assert not acquiring.called
-    world.result_of(world.other.delete("counter"))
-    assert world.result_of(acquiring)
+    with pytest.raises(Refused, match="has no TTL"):
+        world.result_of(world.client.lock("counter", TTL, wait=wait).acquire(), 1)
+    world.pass_time(0.1)
+    assert [it.key for it in world.result_of(world.other.list()).items] == ["counter"]
 
 
-@pytest.mark.parametrize("wait", [0, TTL])
-def test_refusal_explains_a_permanent_key_and_names_no_holder(wait):
+def test_waiter_is_refused_once_the_key_has_become_permanent():
     world = RealWorld()
-    world.result_of(world.other.set("counter", "1 or more"))
-    with pytest.raises(NotAcquired, match=r"by another program \(its key has no TTL"):
-        take(world, world.client.lock("counter", TTL, wait=wait))
+    world.result_of(world.other.set("job", "set with curl", ttl=TTL))
+    acquiring = world.client.lock("job", TTL).acquire()
+    world.pass_time(1)
+    world.result_of(world.other.expire("job", None))
+    with pytest.raises(Refused, match="has no TTL"):
+        world.result_of(acquiring, 2 * TTL)
+
+
+def test_semaphore_is_refused_only_if_all_slots_are_permanent():
+    world = RealWorld()
+    world.result_of(world.other.set("gpus/slots/0", "data"))
+    leave(world, take(world, world.client.semaphore("gpus", 2, TTL)))
+    world.result_of(world.other.set("gpus/slots/1", "data"))
+    with pytest.raises(Refused, match="have no TTL"):
+        take(world, world.client.semaphore("gpus", 2, TTL))
 
 
 @pytest.mark.medium
-def test_waits_that_end_by_themselves_are_not_logged(caplog):
+def test_waits_that_end_by_themselves_are_not_refused():
     """The holders are a plain key with a TTL, a living program and a dead one."""
     world = RealWorld()
     world.result_of(world.other.set("job", "set with curl", ttl=2 * TTL))
@@ -102,17 +113,6 @@ def test_waits_that_end_by_themselves_are_not_logged(caplog):
     assert world.result_of(acquiring)
     world.result_of(world.other.close())
     leave(world, take(world, first))
-    assert "no TTL" not in caplog.text
-
-
-def test_release_does_not_warn_of_another_holder(caplog):
-    world = RealWorld()
-    first = take(world, world.client.lock("job", TTL))
-    world.result_of(world.other.delete("job"))
-    second = take(world, world.other.lock("job", TTL))
-    leave(world, first)
-    assert caplog.messages == []
-    assert world.get("job").value == second.condition.value
 
 
 def test_holder_may_try_another_lock_object_and_give_up():

@@ -11,8 +11,7 @@ from __future__ import annotations
 
 import os
 import platform
-from contextlib import suppress
-from logging import Handler, LogRecord, getLogger
+from logging import NullHandler, getLogger
 from typing import TYPE_CHECKING
 
 from twisted.internet.task import deferLater
@@ -44,7 +43,8 @@ async def run_locked(client: Client, options: Namespace, screen: Screen) -> int:
     :raises CommandError: if the lock is not acquired or is lost, or the program cannot
         be started.
     """
-    getLogger("hraftd.client").addHandler(_EndlessWaits(screen))
+    # The command reports a lost lock itself.
+    getLogger("hraftd.client").addHandler(NullHandler())
     is_nested = os.environ.get(LOCK) == options.name
     if is_nested and options.wait is None and options.limit in (None, 1):
         screen.error(
@@ -52,18 +52,6 @@ async def run_locked(client: Client, options: Namespace, screen: Screen) -> int:
             "not reentrant, so it waits until the outer command has ended"
         )
     return await _acquire_and_run(client, options, screen)
-
-
-class _EndlessWaits(Handler):
-    """Shows why a wait will not end. The loss of the lock is reported elsewhere."""
-
-    def __init__(self, screen: Screen) -> None:
-        super().__init__()
-        self._screen = screen
-
-    def emit(self, record: LogRecord) -> None:
-        if getattr(record, "is_endless_wait", False):
-            self._screen.error(f"hraftd lock: {record.getMessage()}")
 
 
 def _new_lock(client: Client, options: Namespace) -> Lock:
@@ -90,11 +78,23 @@ async def _acquire_and_run(client: Client, options: Namespace, screen: Screen) -
     except NotAcquired as error:
         raise CommandError(NOT_ACQUIRED, str(error)) from error
     try:
-        return await _run(lock, options, screen)
+        status = await _run(lock, options, screen)
     finally:
-        # Losing the lock after the program has ended does no harm.
-        with suppress(LockLost):
-            await lock.__aexit__(None, None, None)
+        loss = await _release(lock)
+    if loss is not None:
+        raise CommandError(LOCK_LOST, f"{loss}; the command had already ended")
+    return status
+
+
+async def _release(lock: Lock) -> str | None:
+    """Release the lock, and say why if the program may have run without it."""
+    # The program is stopped before the lock times out, so a timeout does no harm.
+    has_timed_out = lock._held.has_timed_out
+    try:
+        await lock.__aexit__(None, None, None)
+    except LockLost as loss:
+        return None if has_timed_out else str(loss)
+    return None
 
 
 async def _run(lock: Lock, options: Namespace, screen: Screen) -> int:

@@ -8,9 +8,10 @@ import pytest
 from twisted.internet.defer import Deferred
 
 from hraftd.cli.arguments.parsing import read_options
-from hraftd.cli.exit_codes import NOT_ACQUIRED, USAGE, CommandError
+from hraftd.cli.exit_codes import LOCK_LOST, USAGE, CommandError
 from hraftd.cli.output import Screen
 from hraftd.cli.programs.lock import run_locked
+from hraftd.client import Refused
 from tests.client.real_world import RealWorld, take
 
 
@@ -54,14 +55,10 @@ def test_nested_command_is_warned_if_it_must_wait_for_the_outer_one(
     assert ("not reentrant" in err.getvalue()) == is_warned
 
 
-def test_wait_for_a_key_without_a_ttl_is_explained(world):
+def test_key_without_a_ttl_is_refused(world):
     world.result_of(world.other.set("job", "data"))
-    outcome, err = begin(world, "job --wait 6")
-    getLogger("hraftd.client").warning("an unrelated warning")
-    with pytest.raises(CommandError) as stop:
-        world.result_of(outcome)
-    [line] = err.getvalue().splitlines()
-    assert (stop.value.status, "TTL" in line) == (NOT_ACQUIRED, True)
+    with pytest.raises(Refused, match="no TTL"):
+        world.result_of(begin(world, "job")[0])
 
 
 def test_previous_limit_requires_a_limit(world):
@@ -90,6 +87,19 @@ def test_only_a_semaphore_tells_the_command_its_slot(
     _, variables = supervisor.start.call_args.args
     assert variables.get("HRAFTD_SLOT") == slot
     assert variables["HRAFTD_LOCK"] == "job"
+
+
+@pytest.mark.parametrize("line", ["job", "job --hold 1m", "job --limit 2"])
+def test_loss_that_only_the_release_finds_sets_the_status(world, supervisor, line):
+    command = Deferred()
+    supervisor.start = lambda *_: command
+    outcome, _ = begin(world, line)
+    world.result_of(world.other.delete_prefix("job/"))
+    world.result_of(world.other.delete("job"))
+    command.callback(Mock(expired=False))
+    with pytest.raises(CommandError, match="had already ended") as stop:
+        world.result_of(outcome)
+    assert stop.value.status == LOCK_LOST
 
 
 def test_renewals_keep_the_deadline_of_the_command_ahead(world, supervisor):

@@ -1,0 +1,69 @@
+"""Calls that could only give a wrong answer, or do nothing, raise instead."""
+
+import threading
+from functools import partial
+from queue import Queue
+
+import pytest
+
+from hraftd import AsyncClient, Client
+from tests.client.real_world import RealWorld
+from tests.tools.processes import DEADLINE
+
+LOOKUPS = {
+    "get": lambda mirror, key: mirror.get(key, "off"),
+    "in": lambda mirror, key: key in mirror,
+    "index": lambda mirror, key: mirror[key],
+}
+
+
+async def coroutine(*_):
+    pass
+
+
+async def asynchronous_generator(*_):
+    yield
+
+
+def generator(*_):
+    yield
+
+
+@pytest.mark.parametrize("look_up", LOOKUPS.values(), ids=LOOKUPS)
+def test_mirror_refuses_a_key_outside_its_prefix(look_up):
+    world = RealWorld()
+    world.result_of(world.client.set("flags/a", "on"))
+    mirror = world.result_of(world.client.mirror("flags/").start())
+    assert look_up(mirror, "flags/a")
+    assert mirror.get("flags/b") is None
+    for unstarted in Client().mirror("flags/"), AsyncClient().mirror("flags/"):
+        for each in mirror, unstarted:
+            with pytest.raises(ValueError, match="pass the whole key"):
+                look_up(each, "a")
+
+
+@pytest.mark.parametrize(
+    ("kind", "on_change"),
+    [
+        (Client, coroutine),
+        (Client, partial(coroutine, 1)),
+        (Client, generator),
+        (AsyncClient, asynchronous_generator),
+    ],
+)
+def test_on_change_that_would_never_run_is_refused(kind, on_change):
+    with pytest.raises(TypeError, match="function"):
+        kind().mirror("flags/", on_change=on_change)
+
+
+def test_blocking_client_reports_a_coroutine_that_a_lambda_hides(address, monkeypatch):
+    errors = Queue()
+    monkeypatch.setattr(threading, "excepthook", errors.put)
+    with Client(address) as client, client.lock("job", 60) as lock:
+        for work in coroutine, lambda: coroutine(), asynchronous_generator:
+            with pytest.raises(TypeError, match="AsyncClient"):
+                lock.guard(work)
+        assert list(lock.guard(generator)) == [None]
+        with client.mirror("flags/", on_change=lambda it: coroutine(it)):
+            client.set("flags/a", "on")
+            assert errors.get(timeout=DEADLINE).exc_type is TypeError
