@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Generator, Iterator
 
     from hraftd.client.blocking import Client
     from hraftd.testing.controller import Controller
@@ -53,6 +53,17 @@ def pytest_sessionstart(session: pytest.Session) -> None:
         check_installed(session.config)
 
 
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object]:
+    """Keep the test's other fixtures from real clusters too, whatever their order."""
+    if "_hraftd_controller" not in getattr(item, "fixturenames", ()):
+        return (yield)
+    from hraftd.common.isolation import isolated
+
+    with isolated(None):
+        return (yield)
+
+
 @pytest.fixture(scope="session")
 def _hraftd_controller() -> Iterator[Controller]:
     from hraftd.testing.controller import Controller
@@ -73,9 +84,11 @@ def hraftd_endpoint(
 
     During the test ``HRAFTD_ENDPOINTS`` is set to this address, and all other
     ``HRAFTD_`` variables are unset, so ``Client.from_env()`` and the ``hraftd`` command
-    connect to this store, even after ``monkeypatch.undo()``.
+    connect to this store, even after ``monkeypatch.undo()``. An earlier client, which
+    could reach a real cluster, raises ``RuntimeError``.
     """
     from hraftd.common.environment import ENDPOINTS
+    from hraftd.common.isolation import isolated
     from hraftd.testing.controller import HostError
 
     def unset_variables() -> None:
@@ -97,7 +110,7 @@ def hraftd_endpoint(
     monkeypatch.setenv(ENDPOINTS, endpoint)
     # A plain undo() would point the test at the developer's real cluster. A separate
     # MonkeyPatch is not enough, because the test's may hold the real values too.
-    with pytest.MonkeyPatch.context() as patches:
+    with pytest.MonkeyPatch.context() as patches, isolated(endpoint):
         patches.setattr(monkeypatch, "undo", undo_other_patches)
         yield endpoint
     _hraftd_controller.stop_node()

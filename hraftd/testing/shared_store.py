@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from hraftd.common.environment import ENDPOINTS
+from hraftd.common.isolation import isolated
 from hraftd.testing.controller import HostError
 from hraftd.testing.store import TemporaryStore, direct_clients_to
 
@@ -49,7 +50,9 @@ class _Fixtures:
         # Unlike the store's method, this works under pytest-forked, whose children
         # run one at a time.
         clear(self._store.endpoint)
-        yield
+        # A client that was given other addresses at import is newer than the store.
+        with isolated(self._store.endpoint):
+            yield
         # The next test's fixtures of wider scope run before this one.
         clear(self._store.endpoint)
 

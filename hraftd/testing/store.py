@@ -9,9 +9,11 @@ from __future__ import annotations
 
 import os
 import sys
+from contextlib import ExitStack
 from typing import TYPE_CHECKING, Self
 
 from hraftd.common.environment import ENDPOINTS, TEST_STORE
+from hraftd.common.isolation import isolated
 from hraftd.testing.controller import Controller
 
 if TYPE_CHECKING:
@@ -44,8 +46,9 @@ class TemporaryStore:
 
     Inside the block, ``HRAFTD_ENDPOINTS`` is the store's address, and the other
     ``HRAFTD_`` variables are unset. ``Client.from_env()`` and the ``hraftd`` command
-    use the store even if the program sets them again. If the block never ends, the
-    store stops when the program exits.
+    use the store even if the program sets them again. An earlier client, which could
+    reach a real cluster, raises ``RuntimeError``. If the block never ends, the store
+    stops when the program exits.
 
     :ivar endpoint: the store's ``host:port``, once the block has begun.
     """
@@ -60,9 +63,12 @@ class TemporaryStore:
         self._controller = Controller(self._import_path)
         self.endpoint = self._controller.start_node()
         self._variables = direct_clients_to(self.endpoint)
+        self._isolation = ExitStack()
+        self._isolation.enter_context(isolated(self.endpoint))
         return self
 
     def __exit__(self, *_: object) -> None:
+        self._isolation.close()
         self._controller.close()
         replace_variables(self._variables)
 

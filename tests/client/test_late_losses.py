@@ -68,8 +68,9 @@ def test_retried_release_whose_first_attempt_ran_is_no_loss(new_lock, caplog):
     successor = new_lock(world.other)
 
     async def lose_response(*arguments):
-        connections.exchange = exchange
-        await exchange(*arguments)
+        reply = await exchange(*arguments)
+        if successor.locked():
+            return reply
         await successor.acquire()
         return Reply(502, {}, {})
 
@@ -88,3 +89,21 @@ def test_key_that_expires_during_a_slow_release_is_no_loss():
     world.until(lambda: world.node.store.get("job") is None)
     world.open_gate()
     world.result_of(releasing)
+
+
+@pytest.mark.parametrize(
+    ("interfere", "warnings"),
+    [
+        (lambda client: client.delete("server"), ["had expired, or was deleted"]),
+        (lambda client: client.set("server", "b"), ["was changed by another client"]),
+        (lambda client: client.set("server", "a", ttl=TTL), []),
+        (lambda client: client.get("server"), []),
+    ],
+    ids=["deleted", "changed", "restarted", "kept"],
+)
+def test_presence_warns_of_a_loss_at_its_end(interfere, warnings, caplog):
+    world = RealWorld()
+    presence = take(world, world.client.present("server", "a", TTL))
+    world.result_of(interfere(world.other))
+    leave(world, presence)
+    assert caplog.messages == [f"the presence key 'server' {it}" for it in warnings]

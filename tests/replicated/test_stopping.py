@@ -9,6 +9,7 @@ from dataclasses import dataclass
 
 import pytest
 from twisted.application.service import IService
+from twisted.logger import capturedLogs, formatEvent
 from zope.interface.verify import verifyObject
 
 from hraftd import Client
@@ -222,3 +223,16 @@ def test_closing_a_coroutine_stops_its_member_without_waiting(options):
     with pytest.raises(StopIteration):
         member.__aexit__(GeneratorExit, GeneratorExit(), None).send(None)
     member._stopped.result(DEADLINE)
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("calls", [0, 1])
+@pytest.mark.parametrize("change", [0, 1])
+def test_change_by_a_query_is_reported_at_the_stop(options, calls, change):
+    with Member(Counter, **options) as member:
+        for _ in range(calls):
+            member.call(Counter.add)
+    with capturedLogs() as events, Member(Counter, **options) as member:
+        member.read(lambda counter: setattr(counter, "total", counter.total + change))
+    text = "".join(map(formatEvent, events))
+    assert text.count("Counter.total was changed outside a command") == change

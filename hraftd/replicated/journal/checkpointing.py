@@ -97,6 +97,8 @@ class Checkpointer[State]:
     _chunks: list[bytes] = field(factory=list, init=False)
     #: The ``used`` of the ledger in those chunks.
     _used: frozenset[str] = field(default=frozenset(), init=False)
+    #: The object's checksums when it was last encoded or loaded; ``None`` if it is new.
+    _checksums: dict[str, int] | None = field(default=None, init=False)
 
     @property
     def is_busy(self) -> bool:
@@ -156,6 +158,20 @@ class Checkpointer[State]:
             position, checksums, [], application.stored_version, contents.source
         )
 
+    def stray_changes(
+        self, contents: Contents[State]
+    ) -> Generator[None, None, list[str]]:
+        """Return the paths that have changed, although no call has been applied."""
+        if self.bytes_since or self.error:
+            return []
+        expected = self._checksums
+        if expected is None:
+            new = yield from self.inspect(self.empty(), 0)
+            expected = new.checksums if new else {}
+        report = yield from self.inspect(contents, 0)
+        found = report.checksums if report else {}
+        return sorted({path for path, _ in found.items() ^ expected.items()})
+
     def _encode(
         self, contents: Contents[State], position: int
     ) -> Generator[None, None, Checkpoint]:
@@ -167,6 +183,7 @@ class Checkpointer[State]:
             yield
         chunks, zoned = yield from self._encode_object(contents.state)
         checksums = yield from codec.inventory(contents.state, audit.inspect)
+        self._checksums = checksums
         version = self._application.stored_version
         report = Report(position, checksums, [*audit.in_use], version, contents.source)
         self._versions.forget_retired(contents.ledger)
@@ -228,7 +245,11 @@ class Checkpointer[State]:
 
         :raises Incompatible: unless this version of the class sees what the writer saw.
         """
-        contents = (yield from self._decode(chunks)) if chunks else self.empty()
+        if chunks:
+            contents = yield from self._decode(chunks)
+        else:
+            contents = self.empty()
+            self._checksums = None
         self.bytes_since = 0
         self.error = None
         self._chunks = chunks
@@ -254,6 +275,7 @@ class Checkpointer[State]:
             checksums = yield from codec.inventory(state, varying.inspect)
         except TypeError as error:
             raise Incompatible(f"the stored {error}") from None
+        self._checksums = checksums
         loaded = Report(0, checksums, version=self._application.stored_version)
         self._check(header, loaded)
         if header.report and (added := varying.paths - header.report.checksums.keys()):
