@@ -25,7 +25,6 @@ from hraftd.cli.exit_codes import (
     USAGE,
     CommandError,
 )
-from hraftd.cli.prefixes import complete_prefix
 from hraftd.client import (
     Client,
     HraftdError,
@@ -41,6 +40,7 @@ from hraftd.client.transport.auth import certificate_options
 from hraftd.client.transport.transport_errors import lacks_tls
 from hraftd.common.addresses import split_https
 from hraftd.common.causes import Cause
+from hraftd.common.prefixes import complete_prefix
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine

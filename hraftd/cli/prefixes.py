@@ -1,16 +1,5 @@
 """What a prefix on the command line means. Every command but ``list`` asks here."""
 
-from __future__ import annotations
+from hraftd.common.prefixes import SEPARATORS, complete_prefix
 
-#: A prefix that ends in one of these already stops at a boundary between names.
-SEPARATORS = "/:._-|\\"
-
-
-def complete_prefix(typed: str, *, is_literal: bool) -> str:
-    """
-    Return the prefix that is meant: ``app`` is ``app/``, and never covers ``apple``.
-
-    :param is_literal: whether ``--literal`` was given.
-    """
-    is_complete = is_literal or not typed or typed[-1] in SEPARATORS
-    return typed if is_complete else f"{typed}/"
+__all__ = ["SEPARATORS", "complete_prefix"]

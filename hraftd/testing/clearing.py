@@ -41,7 +41,7 @@ def clear(endpoint: str) -> None:
     with Client(endpoint, wait_for_nodes=False) as client:
         # The empty prefix is not allowed.
         for initial in {item.key[0] for item in client.items()}:
-            client.delete_prefix(initial)
+            client.delete_prefix(initial, literal=True)
         index = client.list(limit=1).index
 
     thread = background()

@@ -6,7 +6,7 @@ from shlex import quote
 import pytest
 
 from hraftd.cli.exit_codes import FAILED
-from hraftd.cli.prefixes import complete_prefix
+from hraftd.common.prefixes import complete_prefix
 from tests.cli import Shell
 
 pytestmark = pytest.mark.medium

@@ -136,7 +136,7 @@ def test_mirror_waits_for_the_result_of_any_write() -> None:
         (lambda: client.update("a", lambda _: "2"), {"a": "2"}),
         (lambda: client.expire("a", 60), {"a": "2"}),
         (lambda: client.transact([], [transactions.Set("a", "3")]), {"a": "3"}),
-        (lambda: client.delete_prefix("a"), {}),
+        (lambda: client.delete_prefix("a", literal=True), {}),
     ):
         seen = write().addCallback(mirror.wait_for).addCallback(lambda _: dict(mirror))
         assert world.result_of(seen) == expected

@@ -55,7 +55,7 @@ def test_request_is_ended_at_each_of_its_steps(world, new_lock, closes):
         if lock.locked():
             lock.release().addErrback(ignore)
         world.pass_time(10 * DELAY, DELAY)
-        world.result_of(world.other.delete_prefix("job"))
+        world.result_of(world.other.delete_prefix("job", literal=True))
         del request, lock
         assert dead_frames() == set(), steps
 

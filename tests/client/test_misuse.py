@@ -6,7 +6,7 @@ from queue import Queue
 
 import pytest
 
-from hraftd import AsyncClient, Client
+from hraftd import AsyncClient, Client, Refused
 from tests.client.real_world import RealWorld
 from tests.tools.processes import DEADLINE
 
@@ -67,3 +67,15 @@ def test_blocking_client_reports_a_coroutine_that_a_lambda_hides(address, monkey
         with client.mirror("flags/", on_change=lambda it: coroutine(it)):
             client.set("flags/a", "on")
             assert errors.get(timeout=DEADLINE).exc_type is TypeError
+
+
+@pytest.mark.parametrize("neighbour", ["user/1", "user/1-old", "user/10/name"])
+def test_delete_prefix_spares_neighbours_unless_it_is_literal(neighbour):
+    world = RealWorld()
+    client, result = world.client, world.result_of
+    result(client.set_all({"user/1/name": "", neighbour: "", "user/2": ""}))
+    with pytest.raises(Refused, match=r"write 'user/1/' .* literal=True"):
+        result(client.delete_prefix("user/1"))
+    assert result(client.delete_prefix("user/1", literal=True)).deleted == 2
+    result(client.set("user/1/name", ""))
+    assert result(client.delete_prefix("user/1")).deleted == 1

@@ -26,7 +26,7 @@ from tests.client.real_world import RealWorld
 CALLS = {
     "VersionedValue": lambda client: client.get("a"),
     "Deleted": lambda client: client.delete("a"),
-    "DeletedKeys": lambda client: client.delete_prefix("a"),
+    "DeletedKeys": lambda client: client.delete_prefix("a", literal=True),
     "Page": lambda client: client.list("a"),
     "TransactionResult": lambda client: client.transact(
         [Exists("a")], [], [Set("b", "")]

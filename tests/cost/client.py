@@ -44,5 +44,5 @@ def find_a_lock_free_behind_waiters(size, meter):
         acquiring = world.other.lock("job", 60).acquire()
         world.pass_time(0.1, step=0.01)
     assert not acquiring.called
-    world.result_of(world.client.delete_prefix("job/waiting/0"))
+    world.result_of(world.client.delete_prefix("job/waiting/0", literal=True))
     assert world.result_of(acquiring, 0.1)

@@ -107,7 +107,7 @@ class MixedReleaseCluster:
         """Make each kind of write, with keys that are named after a stage."""
         with self.client() as client:
             client.set_all({f"{stage}/many/{n}": f"é{n}" for n in range(30)})
-            client.delete_prefix(f"{stage}/many/1")
+            client.delete_prefix(f"{stage}/many/1", literal=True)
             client.delete(f"{stage}/many/2")
             client.set(f"{stage}/ttl", "0", ttl=3600)
             client.update(f"{stage}/ttl", lambda _: "1")

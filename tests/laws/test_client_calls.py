@@ -49,7 +49,7 @@ WRITES = {
     "set_all": lambda it, **more: it.set_all({"k": "new", "l": "new"}, **more),
     "set_all with a TTL": lambda it, **more: it.set_all({"k": "new"}, ttl=900, **more),
     "delete": lambda it, **more: it.delete("k", **more),
-    "delete_prefix": lambda it, **more: it.delete_prefix("k", **more),
+    "delete_prefix": lambda it, **more: it.delete_prefix("k", literal=True, **more),
     "expire": lambda it, **more: it.expire("k", 900, **more),
     "update": lambda it, **more: it.update("k", lambda old: f"{old}+", **more),
     "transact": lambda it, **more: it.transact(

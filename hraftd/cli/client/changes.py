@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING
 from attrs import asdict
 
 from hraftd.cli.exit_codes import DONE
-from hraftd.cli.prefixes import complete_prefix
 from hraftd.client import Compacted
+from hraftd.common.prefixes import complete_prefix
 
 if TYPE_CHECKING:
     from argparse import Namespace

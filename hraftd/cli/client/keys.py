@@ -11,8 +11,8 @@ from twisted.internet.task import deferLater
 
 from hraftd.cli.exit_codes import CONDITION_FAILED, DONE, FAILED, USAGE, CommandError
 from hraftd.cli.output import count_keys
-from hraftd.cli.prefixes import complete_prefix
 from hraftd.client import Unavailable
+from hraftd.client.methods.deletion import CoversNeighbours
 from hraftd.common.printable import printable
 from hraftd.node.gateway.limits import Limits
 
@@ -156,29 +156,16 @@ async def delete(client: Client, options: Namespace, screen: Screen) -> int:
 
 
 async def _delete_prefix(client: Client, options: Namespace, screen: Screen) -> int:
-    prefix = complete_prefix(options.key, is_literal=options.literal)
-    if prefix != options.key:
-        await _check_no_neighbours(client, options.key, prefix)
-    done = await client.delete_prefix(prefix)
+    try:
+        done = await client.delete_prefix(options.key, literal=options.literal)
+    except CoversNeighbours as error:
+        text = f"{error.problem}, or add --literal to delete them too"
+        raise CommandError(FAILED, text) from error
     if options.json:
         screen.json(asdict(done))
     else:
         screen.line(f"done, index {done.index}: {count_keys(done.deleted)} deleted")
     return DONE
-
-
-async def _check_no_neighbours(client: Client, typed: str, prefix: str) -> None:
-    """Raise :exc:`CommandError` if a key begins with ``typed`` but not the prefix."""
-    # Such keys sort before or after all that have the prefix.
-    for after in (None, prefix + chr(sys.maxunicode)):
-        for item in (await client.list(typed, after=after, limit=1)).items:
-            if not item.key.startswith(prefix):
-                raise CommandError(
-                    FAILED,
-                    f"nothing was deleted: {typed!r} also covers keys such as "
-                    f"{item.key!r}; write {prefix!r} to keep those, or add --literal "
-                    "to delete them too",
-                )
 
 
 async def ttl(client: Client, options: Namespace, screen: Screen) -> int:

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any
 
 from attrs import define, field, frozen
 from msgspec.msgpack import Decoder, encode
+from twisted.logger import Logger
 
 from hraftd.replicated.checkpoints.codec import Part, from_chunks, to_chunks
 from hraftd.replicated.checkpoints.inlining import take_apart
@@ -46,6 +47,8 @@ if TYPE_CHECKING:
 
 
 _PART = Decoder(Part)
+
+_log = Logger()
 
 
 @frozen
@@ -129,9 +132,14 @@ class Checkpointer[State]:
         """Encode a checkpoint; return ``None`` if it would not load exactly."""
         self.is_encoding = True
         self.begun += 1
+        is_idle = not (self.bytes_since or self.error)
         self.bytes_since = 0
         try:
-            return (yield from self._encode(contents, position))
+            checkpoint = yield from self._encode(contents, position)
+            if is_idle:
+                yield from self._expect_no_change(checkpoint.report.checksums)
+            self._checksums = checkpoint.report.checksums
+            return checkpoint
         except TypeError as error:
             self.error = str(error)
             return None
@@ -158,19 +166,25 @@ class Checkpointer[State]:
             position, checksums, [], application.stored_version, contents.source
         )
 
-    def stray_changes(
-        self, contents: Contents[State]
-    ) -> Generator[None, None, list[str]]:
-        """Return the paths that have changed, although no call has been applied."""
-        if self.bytes_since or self.error:
-            return []
+    def check_unchanged(self, contents: Contents[State]) -> Iterator[None]:
+        """Log an error if the object has changed since a checkpoint, without a call."""
+        if not (self.bytes_since or self.error):
+            report = yield from self.inspect(contents, 0)
+            yield from self._expect_no_change(report.checksums if report else {})
+
+    def _expect_no_change(self, checksums: dict[str, int]) -> Iterator[None]:
         expected = self._checksums
         if expected is None:
-            new = yield from self.inspect(self.empty(), 0)
-            expected = new.checksums if new else {}
-        report = yield from self.inspect(contents, 0)
-        found = report.checksums if report else {}
-        return sorted({path for path, _ in found.items() ^ expected.items()})
+            codec = self._application.checkpoints
+            expected = yield from codec.inventory(codec.new())
+        if differing := checksums.items() ^ expected.items():
+            _log.error(
+                "{name}.{path} was changed outside a command, probably by a function "
+                "that was passed to read, peek or wait; such a change is not "
+                "replicated and may be lost, so make it in a @command instead",
+                name=self._application.name,
+                path=min(differing)[0],
+            )
 
     def _encode(
         self, contents: Contents[State], position: int
@@ -183,7 +197,6 @@ class Checkpointer[State]:
             yield
         chunks, zoned = yield from self._encode_object(contents.state)
         checksums = yield from codec.inventory(contents.state, audit.inspect)
-        self._checksums = checksums
         version = self._application.stored_version
         report = Report(position, checksums, [*audit.in_use], version, contents.source)
         self._versions.forget_retired(contents.ledger)

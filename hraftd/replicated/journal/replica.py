@@ -98,8 +98,8 @@ class Replica[State]:
         #: The unfinished steps of following the journal. Nothing else changes the
         #: contents, so commands, checkpoints and loads never overlap.
         self._following: Iterator[None] | None = None
-        #: Receives the result of :meth:`find_stray_changes`, while that is pending.
-        self._on_stray_changes: Callable[[list[str]], object] | None = None
+        #: Whether :meth:`request_check` has been called, and the check has not ended.
+        self.is_checking = False
 
     @property
     def state(self) -> State:
@@ -130,8 +130,7 @@ class Replica[State]:
     @property
     def has_work(self) -> bool:
         is_busy = self._following is not None or self.checkpointer.is_busy
-        is_checking = self._on_stray_changes is not None
-        return is_busy or is_checking or self.progress != self.target
+        return is_busy or self.is_checking or self.progress != self.target
 
     @property
     def is_blocked(self) -> bool:
@@ -143,9 +142,9 @@ class Replica[State]:
         line = f"{command}()"
         return line in self.ledger.used or self.checkpointer.may_need(line)
 
-    def find_stray_changes(self, report: Callable[[list[str]], object]) -> None:
-        """Have :meth:`poll` report the paths that changed since the last checkpoint."""
-        self._on_stray_changes = report
+    def request_check(self) -> None:
+        """Have :meth:`poll` report a change that no command has made."""
+        self.is_checking = True
 
     def poll(self) -> None:
         """
@@ -211,10 +210,9 @@ class Replica[State]:
                 asks_for_checkpoint(entry) and not self._has_later_checkpoint()
             ):
                 yield from self._take_checkpoint(is_shared=True)
-        if (report := self._on_stray_changes) is not None:
-            paths = yield from self.checkpointer.stray_changes(self._contents)
-            self._on_stray_changes = None
-            report(paths)
+        if self.is_checking:
+            yield from self.checkpointer.check_unchanged(self._contents)
+            self.is_checking = False
 
     # Calls.
 

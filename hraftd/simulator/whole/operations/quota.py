@@ -104,7 +104,7 @@ class QuotaDrill:
             if await self._reports() == (False, False):
                 break
             await user.sleep(_PAUSE)
-        await self._until_done(lambda: client.delete_prefix(_KEY))
+        await self._until_done(lambda: client.delete_prefix(_KEY, literal=True))
         while not await self._insert(OWN):
             await user.sleep(_PAUSE)
         return True

@@ -255,7 +255,7 @@ class _ClientKeys:
     async def _delete_prefix(self, prefix: str | None = None) -> None:
         model = self._model
         prefix = prefix or self._model.any_prefix()
-        result = await self._client.delete_prefix(prefix)
+        result = await self._client.delete_prefix(prefix, literal=True)
         model.advance(result.index)
         self._round.expect(prefix, result.deleted, model.delete_prefix(prefix))
 
