@@ -5,8 +5,7 @@ from __future__ import annotations
 import sys
 from typing import TYPE_CHECKING
 
-from hraftd.client.errors import Refused
-from hraftd.client.locking.diagnosis import CONFLICT
+from hraftd.client.errors import CONFLICT, Refused
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
