@@ -7,7 +7,7 @@ import pytest
 
 from hraftd.common.steps import run_to_completion
 from hraftd.common.tuning import Tuning
-from hraftd.node.kv import listings
+from hraftd.node.kv import earlier_records
 from hraftd.node.kv.codec import encode_command
 from hraftd.node.kv.commands import Delete, DeletePrefix, Set, Timestamped, Transaction
 from hraftd.node.kv.etcd.commands import EtcdCommand
@@ -26,13 +26,20 @@ class ListedStore:
         self.store = KeyValueStore(Tuning(**limits))
         self.applied = self.now = 0
         self.listings = Listings(self.store, lambda: self.applied)
+        #: Every key that a command has set or removed, in order.
+        self.changes = []
 
     def applying(self, command):
         encoded = encode_command(Timestamped(self.now, command))
+        before = {*self.store.records("", "")}
+        # The state does not show a key that a transaction sets and then deletes.
+        if isinstance(command, Transaction):
+            self.changes += (it.key for it in command.then if isinstance(it, Delete))
         if steps := self.store.apply_in_steps(self.applied + 1, encoded):
             yield from steps
         else:
             self.store.apply(self.applied + 1, encoded)
+        self.changes += (key for key, _ in before ^ {*self.store.records("", "")})
         self.applied += 1
 
     def apply(self, command):
@@ -95,6 +102,7 @@ def list_forever(node, rng, outcomes):
         index, epoch = node.applied, node.store.history.epoch
         expected, found, more = node.copy(prefix), [], True
         node.store.history.complete_after(index)
+        moment = len(node.changes)
         try:
             while more:
                 yield
@@ -103,7 +111,7 @@ def list_forever(node, rng, outcomes):
                 if rng.random() < 0.1:
                     yield from node.listings.page(index, prefix, after, 3)
                 if rng.random() < 0.1:
-                    node.listings._pins.clear()
+                    node.listings = Listings(node.store, lambda: node.applied)
                 limit = rng.choice([1, 4, 100])
                 page, ttls = yield from node.listings.page(index, prefix, after, limit)
                 found += (
@@ -113,7 +121,14 @@ def list_forever(node, rng, outcomes):
                 more = page.more
         except Forgotten:
             is_small = node.store.tuning.undo_bytes < Tuning().undo_bytes
-            assert is_small or node.store.history.epoch != epoch
+            # A long command may have caused this before its changes became visible.
+            refused_at = node.applied
+            while node.applied == refused_at:
+                yield
+            has_changed = any(
+                key.startswith(prefix) and key > after for key in node.changes[moment:]
+            )
+            assert (is_small and has_changed) or node.store.history.epoch != epoch
             outcomes["refused"] += 1
         else:
             assert found == expected
@@ -121,11 +136,17 @@ def list_forever(node, rng, outcomes):
 
 
 @pytest.mark.medium
-@pytest.mark.parametrize("undo_bytes", [10_000, Tuning().undo_bytes])
+@pytest.mark.parametrize(
+    ("undo_bytes", "backlog_bytes"),
+    [(4000, 1 << 20), (10_000, 1500), (Tuning().undo_bytes, 0)],
+)
 @pytest.mark.parametrize("many_keys", [3, 5000])
-def test_listings_show_one_state_however_they_interleave(undo_bytes, many_keys):
+def test_listings_show_one_state_however_they_interleave(
+    undo_bytes, backlog_bytes, many_keys
+):
     node = ListedStore(
         undo_bytes=undo_bytes,
+        backlog_bytes=backlog_bytes,
         many_keys=many_keys,
         leaf_keys=8,
         step_keys=4,
@@ -155,22 +176,120 @@ def test_undo_log_only_has_to_cover_the_time_between_two_pages():
         node.apply(Set(((names[-1], "new"), ("elsewhere", "x" * 1000))))
         [(key, found)] = node.page(index, "p/", after, 1).items
         assert (key, found.value) == (name, "old")
+    node.listings = Listings(node.store, lambda: node.applied)
     with pytest.raises(Forgotten):
-        node.page(index, "p/", "", 1)
+        node.page(index, "p/", "", 1000)
 
 
-def test_listing_examines_each_change_once(monkeypatch):
-    node, names = filled(100)
-    index, examined, add = node.applied, [], listings._Pin.add
+def rewrite(node, names, value="new"):
+    node.apply(Set(tuple((name, value) for name in names)))
+
+
+def overflow_undo_log(node):
+    for _ in range(4):
+        rewrite(node, ["elsewhere"], "x" * node.store.tuning.undo_bytes)
+
+
+def values(node, index, prefix, after, limit=1000):
+    return [found.value for _, found in node.page(index, prefix, after, limit).items]
+
+
+def churn(node, folder):
+    """Set and remove more keys than a node with ``SMALL`` limits can remember."""
+    for number in range(20):
+        rewrite(node, [f"{folder}{number}/{each}" for each in range(10)])
+        node.apply(DeletePrefix(f"{folder}{number}/"))
+
+
+SMALL = {"undo_bytes": 2000, "deletion_bytes": 500, "deletion_prefixes": 4}
+
+
+@pytest.mark.parametrize(
+    "write",
+    [
+        lambda node: rewrite(node, ["p", "p0", "p/0000", "p/0004"]),
+        lambda node: node.apply(Delete("p/0004")),
+        lambda node: rewrite(node, ["p/0003a"]),
+        lambda node: churn(node, "other/"),
+        lambda node: churn(node, "p/0001/"),
+    ],
+)
+def test_unchanged_keys_are_listed_whatever_is_written_elsewhere(write):
+    node, names = filled(10, **SMALL)
+    index = node.applied
+    write(node)
+    overflow_undo_log(node)
+    # Changes that the node still knows do no harm either.
+    node.apply(Delete(names[5]))
+    rewrite(node, [names[6], "p/new"])
+    assert values(node, index, "p/", names[4]) == ["old"] * 5
+
+
+@pytest.mark.parametrize(
+    "writes",
+    [
+        [Set((("p/0005", "new"),))],
+        [Delete("p/0005")],
+        [Delete("p/0005"), Set((("p/0005", "new"),))],
+        [DeletePrefix("p/")],
+    ],
+)
+@pytest.mark.parametrize("later", [Delete("p/0005"), Set((("p/0005", ""),)), None])
+@pytest.mark.parametrize("is_summarised", [False, True])
+def test_forgotten_change_to_a_remaining_key_is_refused(writes, later, is_summarised):
+    node, names = filled(10, **SMALL)
+    index = node.applied
+    for write in writes:
+        node.apply(write)
+    if is_summarised:
+        churn(node, "other/")
+    overflow_undo_log(node)
+    node.apply(later)
+    with pytest.raises(Forgotten):
+        node.page(index, "p/", names[4], 1000)
+
+
+def held(node):
+    """Return how many earlier records a node holds for its listings."""
+    earlier = node.listings._earlier
+    return sum(len(it.versions) for it in (*earlier._recent, *earlier._pinned))
+
+
+@pytest.mark.parametrize("order", [sorted, reversed])
+def test_any_number_of_listings_examine_and_hold_each_change_once(monkeypatch, order):
+    node, names = filled(100, many_keys=10, backlog_bytes=0, pinned_listings=2)
+    indexes = []
+    for name in names[:50]:
+        indexes.append(node.applied)
+        rewrite(node, [name])
+    rewrite(node, names[50:])
+    examined, size_of = [], earlier_records._size_of
     monkeypatch.setattr(
-        listings._Pin,
-        "add",
-        lambda pin, some, deadlines: examined.extend(some) or add(pin, some, deadlines),
+        earlier_records, "_size_of", lambda some: examined.extend(some) or size_of(some)
     )
-    for after in names[:-1]:
-        node.apply(Set(((names[-1], "new"),)))
-        node.page(index, "p/", after, 1)
-    assert len(examined) == len(names) - 1
+    for after in names[49:99:10]:
+        pages = [node.listings.page(it, "p/", after, 10) for it in order(indexes)]
+        for page in pages:
+            next(page, None)
+            assert held(node) <= len(names)
+        for page in pages:
+            run_to_completion(page)
+    # An older listing makes the node go back to the start of its undo log, once.
+    assert len(names) <= len(examined) <= 2 * len(names)
+
+
+def test_listing_that_needs_too_much_does_not_harm_a_modest_one():
+    node, names = filled(100, undo_bytes=3000, backlog_bytes=3000)
+    rewrite(node, ["q/1", "q/2"], "old")
+    index = node.applied
+    rewrite(node, ["q/2"])
+    node.page(index, "q/", "", 1)
+    for name in names[2:]:
+        rewrite(node, [name])
+        node.page(index, "p/", "", 1)
+    with pytest.raises(Forgotten):
+        node.page(index, "p/", "", 1000)
+    assert values(node, index, "q/", "q/1") == ["old"]
 
 
 def test_program_that_rewrites_each_listed_key_needs_no_room():
@@ -183,11 +302,12 @@ def test_program_that_rewrites_each_listed_key_needs_no_room():
 
 @pytest.mark.parametrize("limits", [{"pinned_listings": 3}, {"backlog_bytes": 600}])
 def test_abandoned_listings_are_bounded(limits):
-    node, names = filled(5, **limits)
-    for _ in range(20):
-        node.apply(Set(((names[-1], "new"),)))
+    node, names = filled(5, undo_bytes=700, **limits)
+    for _ in range(200):
+        rewrite(node, names[-1:])
         node.page(node.applied - 1, "p/", "", 1)
-    assert len(node.listings._pins) == 3
+    assert len(node.listings._earlier.pins) < 10
+    assert held(node) < 10 or "pinned_listings" in limits
 
 
 def test_replaced_key_keeps_its_deadline():

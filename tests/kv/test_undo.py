@@ -58,9 +58,9 @@ def test_other_keys_neither_enter_the_backlog_nor_compact_a_revision():
     for index in range(1, 13):
         log.save(index, {"x" * len(NAME): RECORD}, {})
     assert (history.overdue, log.etcd_complete_after, len(log._entries)) == (0, 0, ROOM)
-    assert len(log.entries_between(12 - ROOM, 12, 99)) == ROOM
+    assert len(log.entries_between(12 - ROOM, 12)) == ROOM
     with pytest.raises(Forgotten):
-        log.entries_between(12 - ROOM - 1, 12, 99)
+        log.entries_between(12 - ROOM - 1, 12)
 
 
 def test_neither_the_log_nor_the_history_lowers_the_overdue_index():
@@ -99,4 +99,4 @@ def test_entries_of_another_history_are_not_mistaken_for_new_ones():
     log.save(5, {NAME: RECORD}, {})
     history.forget()
     history.complete_after(2)
-    assert log.entries_between(2, 9, 99) == []
+    assert log.entries_between(2, 9) == []

@@ -49,6 +49,7 @@ from hraftd.node.kv.etcd.revisions import Revisions
 from hraftd.node.kv.history_index import HistoryIndex
 from hraftd.node.kv.indexes import IndexConverter
 from hraftd.node.kv.records import encode_index
+from hraftd.node.kv.removals import Removals
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
@@ -95,6 +96,7 @@ class History:
     :ivar first: the position of the oldest change that is kept.
     :ivar prefixes: the watched prefixes and their watchers.
     :ivar deletions: the deletions of etcd keys, even from before the oldest change.
+    :ivar removals: where any keys were removed, likewise.
     :ivar revisions: when etcd's keys last changed.
     :ivar epoch: how many times the history has been reset.
     :ivar start: the index at which this epoch began; infinite until
@@ -135,6 +137,7 @@ class History:
         self._complete_after: int | None = 0
         self.prefixes = Prefixes()
         self.deletions = Deletions(tuning)
+        self.removals = Removals(tuning)
         self.revisions = Revisions()
         self.epoch = 0
         self.start: float = 0
@@ -181,11 +184,13 @@ class History:
             size += sum(map(len, keys)) + sum(map(len, filter(None, records)))
             kept: _Changes | bytes = tuple(keys), tuple(records)
             if None in records:
-                deleted = [
+                removed = [
                     key
                     for key, record in zip(keys, records, strict=True)
-                    if record is None and key.startswith(KEYS)
+                    if record is None
                 ]
+                self.removals.add(removed, index)
+                deleted = [key for key in removed if key.startswith(KEYS)]
                 self.deletions.add(deleted, index)
         else:
             size = size + len(command)
@@ -228,6 +233,7 @@ class History:
         draft.on_replace = self.on_replace
         # A deletion that is known too early cannot make a watcher miss anything.
         draft.deletions = self.deletions
+        draft.removals = self.removals
         draft.revisions.last = self.revisions.last
         return draft
 
@@ -288,6 +294,7 @@ class History:
         self._index.drop_before(self.first)
         self._complete_after = None
         self.deletions.forget()
+        self.removals.forget()
         self.revisions.forget()
         self.epoch += 1
         self.start = inf

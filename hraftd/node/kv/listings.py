@@ -3,80 +3,51 @@ Pages of keys as they were at an earlier index, so that a listing shows one stat
 
 Each record carries the index at which it was set. The state at an index therefore
 consists of the records that are no newer than that: those that are still in the store,
-and those that the :mod:`~hraftd.node.kv.undo` log has received since.
+and those that have been replaced since (:mod:`hraftd.node.kv.earlier_records`).
 
-A node gathers the latter in a *pin*, sorted by key, from one page to the next. So a
-listing examines each change once, and the undo log only has to cover the time between
-two pages. A pin is only a cache: any node can rebuild it, provided that its undo log
-reaches back to the listing's index.
+The undo log is bounded, and writes to any key push the oldest changes out of it. A page
+is refused only if one of those changes concerns the listing's remaining keys, which
+shows as a record from that time, or as a removal (:mod:`hraftd.node.kv.removals`). So
+any node can list unchanged keys, whatever is written elsewhere.
+
+A listing whose keys do change leaves a *pin* from one page to the next, which keeps the
+records that it needs. The undo log then only has to cover the time between two pages.
 """
 
 from __future__ import annotations
 
+from contextlib import suppress
 from heapq import merge
-from itertools import islice, takewhile
-from operator import attrgetter
+from itertools import groupby
+from operator import attrgetter, itemgetter
 from typing import TYPE_CHECKING
 
-from attrs import define, field
-
-from hraftd.node.kv.records import Listing, OrderedRecords, encode_index, index_in
-from hraftd.node.kv.state import ITEM_BYTES
+from hraftd.node.kv.earlier_records import EarlierRecords, Pin
+from hraftd.node.kv.records import Listing, encode_index
 from hraftd.node.kv.undo import Forgotten
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator
 
-    from hraftd.node.kv.records import Leaf
+    from hraftd.node.kv.earlier_records import Version
     from hraftd.node.kv.store import KeyValueStore
 
-
-@define(eq=False)
-class _Pin:
-    """The records of a listing's remaining keys that have been replaced."""
-
-    index: int
-    prefix: str
-    #: The history's epoch. A snapshot or a restore ends it.
-    epoch: int
-    records: OrderedRecords
-    #: The log entries up to this index have been examined.
-    until: int
-    #: The listing has passed the keys up to this one.
-    after: str = ""
-    deadlines: Leaf = field(factory=dict)
-
-    @property
-    def size(self) -> int:
-        items = len(self.records) + len(self.deadlines)
-        return self.records.size + ITEM_BYTES * items
-
-    def add(self, replaced: list[tuple[str, bytes]], deadlines: Leaf) -> None:
-        """Keep those of an entry's replaced records that the listing still needs."""
-        for key, record in replaced:
-            is_ahead = key > self.after and key.startswith(self.prefix)
-            if is_ahead and index_in(record) <= self.index:
-                self.records.put_all((key,), (record,))
-                if key in deadlines:
-                    self.deadlines[key] = deadlines[key]
-
-    def advance(self, after: str) -> None:
-        """Drop the records up to a key."""
-        self.after = after
-        passed = [*takewhile(after.__ge__, self.records.keys("", ""))]
-        for key in self.records.remove_all(passed):
-            self.deadlines.pop(key, None)
+#: Stands for the index at which a record that is still in the store was replaced.
+_NEVER = 1 << 64
 
 
 class Listings:
-    """Reads the later pages of listings, and keeps a bounded number of their pins."""
+    """Reads the later pages of listings."""
 
     def __init__(self, store: KeyValueStore, applied: Callable[[], int]) -> None:
         """:param applied: returns the index of the store's state."""
         self._store = store
         self._applied = applied
-        #: The pins that no page is using, the least recently used first.
-        self._pins: list[_Pin] = []
+        self._earlier = EarlierRecords(store.tuning, 0)
+        #: The history's epoch that those belong to. A snapshot or a restore ends it.
+        self._epoch: int | None = None
+        #: Their unfinished update. Each waiting page takes its turn at a step.
+        self._update: Generator[None] | None = None
 
     def page(
         self, index: int, prefix: str, after: str, limit: int
@@ -90,96 +61,128 @@ class Listings:
             key that has since changed keeps the deadline that it had until then.
         :raises Forgotten: if this node no longer knows that state.
         """
-        pin = self._take_pin(index, prefix, after)
-        pin.advance(after)
-        found = yield from self._find(pin, limit + 1)
-        listing = Listing.of(found, limit, self._store.tuning.listing_bytes)
-        if listing.more:
-            self._keep(pin)
-        return listing, self._ttls(pin, listing.keys)
+        epoch = self._store.history.epoch
+        found: list[Version] = []
+        ttls: list[float | None] = []
+        position: str | None = after
+        while position is not None:
+            yield from self._catch_up(index, epoch)
+            position = self._find(self._pin(index, prefix, position), found, limit + 1)
+            ttls += self._ttls(found[len(ttls) :])
+            if position is not None:
+                yield
+        records = [it[:2] for it in found]
+        listing = Listing.of(records, limit, self._store.tuning.listing_bytes)
+        self._move_pin(index, prefix, after, keep=listing.more)
+        return listing, ttls[: len(listing.records)]
 
-    def _take_pin(self, index: int, prefix: str, after: str) -> _Pin:
-        """Return the pin that has got closest to a key, or else a new one."""
-        wanted = index, prefix, self._store.history.epoch
-        usable = [
+    def _catch_up(self, index: int, epoch: int) -> Generator[None]:
+        """Index what the store has replaced, up to its state after the last step."""
+        history = self._store.history
+        while True:
+            # After a reset, this establishes from which index the changes are known.
+            history.complete_after(self._applied())
+            if epoch != history.epoch or index < history.start:
+                raise Forgotten
+            self._update = self._update or self._begin_update(index)
+            if self._update is None:
+                return
+            try:
+                next(self._update)
+            except StopIteration:
+                self._update = None
+            else:
+                yield
+
+    def _begin_update(self, index: int) -> Generator[None] | None:
+        """Return the work that a page at an index has to wait for, if there is any."""
+        store = self._store
+        dropped = store.undo.complete_after()
+        if self._epoch != store.history.epoch or self._earlier.end < dropped:
+            self._epoch = store.history.epoch
+            self._earlier = EarlierRecords(store.tuning, max(index, dropped))
+        elif self._earlier.start > max(index, dropped):
+            # Go back all the way, so that a still older listing does not repeat this.
+            pins = self._earlier.pins
+            self._earlier = EarlierRecords(store.tuning, dropped)
+            self._earlier.pins = pins
+        applied = self._applied()
+        if self._earlier.end >= applied:
+            return None
+        # A long command saves its records before it has been applied.
+        entries = store.undo.entries_between(self._earlier.end, applied)
+        return self._earlier.update(entries, applied, dropped)
+
+    def _closest_pin(self, index: int, prefix: str, after: str) -> Pin | None:
+        """Return the pin of a listing that has got closest to a key."""
+        usable = (
             pin
-            for pin in self._pins
-            if (pin.index, pin.prefix, pin.epoch) == wanted and pin.after <= after
-        ]
-        if not usable:
-            return _Pin(*wanted, OrderedRecords(self._store.tuning), until=index)
-        closest = max(usable, key=attrgetter("after"))
-        self._pins.remove(closest)
-        return closest
+            for pin in self._earlier.pins
+            if (pin.index, pin.prefix) == (index, prefix) and pin.after <= after
+        )
+        return max(usable, key=attrgetter("after"), default=None)
 
-    def _find(
-        self, pin: _Pin, count: int
-    ) -> Generator[None, None, list[tuple[str, bytes]]]:
-        """Return the first ``count`` remaining keys, and their records."""
-        found: list[tuple[str, bytes]] = []
-        after = pin.after
+    def _pin(self, index: int, prefix: str, after: str) -> Pin:
+        """
+        Return a new pin for the keys after a key.
+
+        :raises Forgotten: if one of them may have been removed by a forgotten change.
+        """
+        known = max(index, self._earlier.start)
+        closest = self._closest_pin(index, prefix, after)
+        if closest is not None:
+            return Pin(index, prefix, after, min(closest.known, known))
+        forgotten = range(index + 1, known + 1)
+        removals = self._store.history.removals
+        if forgotten and removals.may_include(prefix, after, forgotten):
+            raise Forgotten
+        return Pin(index, prefix, after, known)
+
+    def _move_pin(self, index: int, prefix: str, after: str, *, keep: bool) -> None:
+        """Move a listing's pin to the start of its latest page, or remove it."""
+        pins = self._earlier.pins
+        closest = self._closest_pin(index, prefix, after)
+        if keep:
+            # A page that took several steps has only been verified piece by piece.
+            with suppress(Forgotten):
+                pins.append(self._pin(index, prefix, after))
+        if closest is not None:
+            pins.remove(closest)
+        if len(pins) > self._store.tuning.pinned_listings:
+            del pins[0]
+
+    def _find(self, pin: Pin, found: list[Version], count: int) -> str | None:
+        """
+        Add the remaining keys to ``found``, until it has ``count`` of them.
+
+        :return: the key after which to continue, if one step was not enough.
+        :raises Forgotten: if a forgotten change has set one of the keys.
+        """
+        records = self._store.records(pin.prefix, pin.after)
+        current = ((key, record, _NEVER, None) for key, record in records)
         # A record begins with its index, so comparing bytes is enough.
         too_new = encode_index(pin.index + 1)
-        while True:
-            yield from self._catch_up(pin)
-            # Of a key's two records, the pinned one is older, so it comes first.
-            both = merge(
-                pin.records.items(pin.prefix, after),
-                self._store.records(pin.prefix, after),
-            )
-            # Any number of keys may have been created since, and have to be skipped.
-            for examined, item in enumerate(both, 1):
-                if item[1] < too_new:
-                    found.append(item)
-                    if len(found) == count:
-                        return found
-                elif examined >= self._store.tuning.many_keys:
-                    after = item[0]
-                    break
-            else:
-                return found
-            yield
-
-    def _catch_up(self, pin: _Pin) -> Generator[None]:
-        """Add what the store has replaced, up to its state after the last step."""
-        store = self._store
-        step = store.tuning.many_keys
-        work = 0
-        while True:
-            applied = self._applied()
-            # After a reset, this establishes from which index the changes are known.
-            store.history.complete_after(applied)
-            if pin.epoch != store.history.epoch:
+        known = encode_index(pin.known + 1)
+        by_key = groupby(merge(current, *self._earlier.versions(pin)), itemgetter(0))
+        for examined, (key, versions) in enumerate(by_key, 1):
+            # Of a key's versions, the oldest comes first.
+            version = next((it for it in versions if it[2] > pin.index), None)
+            if version is not None and version[1] < too_new:
+                found.append(version)
+                if len(found) == count:
+                    return None
+            elif version is not None and version[1] < known:
                 raise Forgotten
-            # A long command saves its records before it has been applied.
-            entries = store.undo.entries_between(pin.until, applied, step)
-            if not entries:
-                return
-            for entry in entries:
-                items = iter(entry.records.items())
-                while some := [*islice(items, step)]:
-                    pin.add(some, entry.deadlines)
-                    work += len(some)
-                    if work >= step:
-                        work = 0
-                        yield
-                pin.until = entry.index
+            # Any number of keys may have been created since, and have to be skipped.
+            elif examined >= self._store.tuning.many_keys:
+                return key
+        return None
 
-    def _ttls(self, pin: _Pin, keys: list[str]) -> list[float | None]:
-        ttls = self._store.ttls(keys)
+    def _ttls(self, versions: list[Version]) -> list[float | None]:
+        ttls = self._store.ttls([it[0] for it in versions])
         now = self._store.estimate_clock()
-        for place, record in enumerate(pin.records.get_all(keys)):
-            if record is not None:
-                deadline = pin.deadlines.get(keys[place], b"")
-                left = max(int.from_bytes(deadline) - now, 0) / 1000
+        for place, (_, _, replaced_at, deadline) in enumerate(versions):
+            if replaced_at != _NEVER:
+                left = max(int.from_bytes(deadline or b"") - now, 0) / 1000
                 ttls[place] = left if deadline else None
         return ttls
-
-    def _keep(self, pin: _Pin) -> None:
-        """Keep a pin for the next page, and drop the oldest ones that do not fit."""
-        pins = self._pins
-        tuning = self._store.tuning
-        pins.append(pin)
-        size = sum(each.size for each in pins)
-        while size > tuning.backlog_bytes or len(pins) > tuning.pinned_listings:
-            size -= pins.pop(0).size

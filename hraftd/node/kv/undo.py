@@ -11,10 +11,8 @@ Nodes remember different amounts, so no command in the log may depend on this mo
 
 from __future__ import annotations
 
-from bisect import bisect_right
 from collections import deque
-from itertools import islice, repeat
-from operator import attrgetter
+from itertools import repeat, takewhile
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -149,19 +147,22 @@ class UndoLog:
                 return
             self._backlog_bytes -= self._entries.pop(self._backlog.popleft().index).size
 
-    def entries_between(self, after: int, last: int, count: int) -> list[Replaced]:
+    def complete_after(self) -> int:
+        """Return the index after which no entry is missing, once the history knows."""
+        if self._epoch != self._history.epoch:
+            self._follow_reset(self._history.start)
+        return int(max(self._dropped, self._history.start))
+
+    def entries_between(self, after: int, last: int) -> list[Replaced]:
         """
-        Return the first ``count`` entries after one index, and up to another.
+        Return the entries after one index, and up to another.
 
         :raises Forgotten: if any entry after the first index is missing.
         """
-        if self._epoch != self._history.epoch:
-            self._follow_reset(self._history.start)
-        if after < max(self._dropped, self._history.start):
+        if after < self.complete_after():
             raise Forgotten
-        start = bisect_right(self._recent, after, key=attrgetter("index"))
-        end = bisect_right(self._recent, last, key=attrgetter("index"))
-        return [*islice(self._recent, start, min(end, start + count))]
+        later = takewhile(lambda it: it.index > after, reversed(self._recent))
+        return [entry for entry in later if entry.index <= last][::-1]
 
     def record_before(self, index: int, name: str) -> bytes | None:
         """

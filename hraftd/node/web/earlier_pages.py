@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING
+
+from twisted.internet.defer import succeed
 
 from hraftd.common.parsing import ReadLevel
 from hraftd.common.steps import run_in_steps
@@ -25,8 +28,9 @@ if TYPE_CHECKING:
 
 _UNKNOWN_INDEX = "that index is unknown to this cluster; list the keys again"
 _FORGOTTEN = (
-    "this node no longer knows the state at which the listing began, because of too "
-    "many changes, a restart or a restore; list the keys again, without long pauses"
+    "this node no longer knows the state at which the listing began, because its keys "
+    "changed too long ago, or after a restart or a restore; list the keys again, "
+    "without long pauses"
 )
 
 
@@ -54,7 +58,10 @@ class EarlierPages:
             # This node is behind, or the index belongs to another cluster.
             await gateway.until_fresh(Consistency(ReadLevel.LINEARIZABLE))
 
-        async def read() -> bytes:
+        output: Output = request.channel.output
+        budget = request.channel.site.output_budget
+
+        async def read(*, has_room: bool) -> bytes:
             cluster = self._server.cluster_id
             if index > gateway.applied_index or page.cluster not in (None, cluster):
                 raise Refusal(ErrorCode.UNKNOWN_INDEX, _UNKNOWN_INDEX)
@@ -64,9 +71,13 @@ class EarlierPages:
                 listing, ttls = await run_in_steps(steps, self._clock.callLater)
             except Forgotten:
                 raise Refusal(ErrorCode.COMPACTED, _FORGOTTEN) from None
-            return keys_listed(request, index, listing, ttls, cluster)
+            render = partial(keys_listed, request, index, listing, ttls, cluster)
+            if has_room or not budget.is_full:
+                return render()
+            # Other pages have waited for the same steps, and have filled the budget.
+            return await output.build(listing.size, lambda: succeed(render()))
 
-        if not request.channel.site.output_budget.is_full:
-            return await read()
-        output: Output = request.channel.output
-        return await output.build(gateway.tuning.listing_bytes, read)
+        if not budget.is_full:
+            return await read(has_room=False)
+        size = gateway.tuning.listing_bytes
+        return await output.build(size, partial(read, has_room=True))

@@ -89,7 +89,7 @@ class Deletions:
         self._recent = [each for each in self._recent if each[1] > last]
         self._bytes = sum(_size(name) for name, _ in self._recent)
         older += self._older.items()
-        self._older = _merged(sorted(older), self._max_prefixes)
+        self._older = summarise(sorted(older), self._max_prefixes)
 
     def since(self, span: Span, after: int) -> list[tuple[str, int]]:
         """Return the known deletions in a span after an index, each with its index."""
@@ -131,7 +131,7 @@ class Deletions:
         self._bytes = sum(_size(name) for name, _ in self._recent)
 
 
-def _merged(items: list[tuple[str, int]], most: int) -> dict[str, int]:
+def summarise(items: list[tuple[str, int]], most: int) -> dict[str, int]:
     """
     Reduce sorted deletions to a number of prefixes, each with its latest index.
 
@@ -151,7 +151,7 @@ def _merged(items: list[tuple[str, int]], most: int) -> dict[str, int]:
         return {prefix: max(map(_INDEX, items))}
     merged: dict[str, int] = {}
     for done, branch in enumerate(sorted(branches, key=len)):
-        merged |= _merged(branch, (most - len(merged)) // (len(branches) - done))
+        merged |= summarise(branch, (most - len(merged)) // (len(branches) - done))
     return merged
 
 
