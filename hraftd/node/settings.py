@@ -10,7 +10,6 @@ from hraftd.common.etcd_version import DEFAULT_ETCD_VERSION
 from hraftd.common.spelling import ETCD, NATIVE, Spelling
 from hraftd.node.gateway.forwarding import OnFollower
 from hraftd.node.gateway.limits import Limits
-from hraftd.node.gateway.reads import ReadLevel
 from hraftd.raft.ready import Timing
 from hraftd.server.leadership.leases import LeasePolicy
 from hraftd.server.membership.voter_management import VotePolicy
@@ -19,6 +18,7 @@ from hraftd.server.snapshots.lifecycle import SnapshotPolicy
 if TYPE_CHECKING:
     from pathlib import Path
 
+    from hraftd.node.gateway.reads import ReadLevel
     from hraftd.node.web.connections.proxies import Network
     from hraftd.raft.configuration import Server
     from hraftd.security.own_certificates import CertificateFiles
@@ -76,7 +76,8 @@ class Settings:
     #: HTTP addresses of members of the cluster to join; empty to start a new one.
     join: tuple[str, ...] = ()
     on_follower: OnFollower = OnFollower.ERROR
-    read_level: ReadLevel = ReadLevel.LOCAL
+    #: ``None`` for ``lease`` with a fallback to ``local``.
+    read_level: ReadLevel | None = None
     snapshots: SnapshotPolicy = field(factory=SnapshotPolicy)
     limits: Limits = field(factory=Limits)
     #: The origins of other web sites whose pages may read and write.

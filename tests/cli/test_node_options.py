@@ -57,7 +57,7 @@ class TestSettings:
         assert settings.join == ()
         assert settings.me.is_voter
         assert settings.on_follower is OnFollower.ERROR
-        assert settings.read_level is ReadLevel.LOCAL
+        assert settings.read_level is None
         assert settings.votes == VotePolicy(60, 86_400)
         assert settings.snapshots.threshold_entries == 8192
         assert settings.snapshots.trailing_entries == 10240

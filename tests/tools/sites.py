@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any
 
 from attrs import field, frozen
 
+from hraftd.common.parsing import ReadLevel
 from hraftd.common.releases import CURRENT, UNKNOWN
 from hraftd.node.etcd_api.loading import load_etcd_api
 from hraftd.node.gateway.application import ApplicationSlot
@@ -23,6 +24,7 @@ from hraftd.node.gateway.writes.version_gate import VersionGate
 from hraftd.node.member_queries import MemberQueries
 from hraftd.node.web.site import HttpSite, SiteOptions
 from hraftd.server.monitoring.stats import PeerTraffic
+from hraftd.server.raft_server import RaftServer
 from tests.tools.seeds import SEED
 
 if TYPE_CHECKING:
@@ -35,7 +37,6 @@ if TYPE_CHECKING:
     from hraftd.node.web.access.audit import AuditLog
     from hraftd.node.web.context import PeerStats
     from hraftd.security.credentials import NodeSecurity
-    from hraftd.server.raft_server import RaftServer
 
 
 #: The options of a site, unless a test overrides them.
@@ -86,6 +87,8 @@ def build_gateway(
         "application": ApplicationSlot(None),
         "rng": Random(f"{SEED} {server.server_id}"),
         "time_of_day": time.time,
+        # A scripted server has no leader that a plain read could ask.
+        "read_level": None if isinstance(server, RaftServer) else ReadLevel.LOCAL,
     }
     return Gateway(server, store, clock, **defaults | overrides)
 

@@ -106,7 +106,8 @@ class Gateway:
     :exc:`~hraftd.server.requests.refusals.Refusal` or an unexpected error. Cancelling
     it only stops the wait; an entry that is already in the log stays there.
 
-    :ivar read_level: the level for reads that do not specify one.
+    :ivar read_level: the level for reads that do not specify one; ``None`` for
+        :data:`~hraftd.node.gateway.reads.PLAIN`.
     :ivar limits: how large a request may be.
     :ivar history: the latest changes that this node has applied.
     :ivar store: this node's own state, for statistics.
@@ -138,7 +139,7 @@ class Gateway:
         rng: Random,
         time_of_day: Callable[[], float],
         on_follower: OnFollower = OnFollower.ERROR,
-        read_level: ReadLevel = ReadLevel.LOCAL,
+        read_level: ReadLevel | None = None,
         limits: Limits | None = None,
         write_timeout: float = 10.0,
         change_timeout: float = 10.0,

@@ -18,6 +18,10 @@ A node whose data differs from the majority's
 ``none``. For that and other reasons to refuse a read at once, see
 :mod:`hraftd.node.gateway.availability`.
 
+A *plain* read, which names no level, is a ``lease`` read that falls back to ``local``
+if the leader is out of reach. A node that reaches its leader but lags does not fall
+back: it knows that its copy is old, and the client can ask another node.
+
 Whether this node's state is fresh enough does not depend on the key, so all reads that
 arrive at the same moment share one read barrier (:class:`ReadBatcher`).
 """
@@ -25,6 +29,7 @@ arrive at the same moment share one read barrier (:class:`ReadBatcher`).
 from __future__ import annotations
 
 from functools import partial
+from itertools import chain
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -50,7 +55,7 @@ from hraftd.server.requests.refusals import Refusal, refusal_of, unavailable
 from hraftd.server.timers import TICK
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Awaitable, Callable
 
     from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
@@ -60,6 +65,7 @@ if TYPE_CHECKING:
     from hraftd.server.raft_server import RaftServer
 
 __all__ = [
+    "PLAIN",
     "Consistency",
     "Freshness",
     "ReadBatcher",
@@ -85,6 +91,10 @@ _RETRYABLE = (
     ConnectionError,
 )
 
+#: The refusals that a plain read passes on, since they do not mean that there is no
+#: leader to ask.
+_FINAL = ErrorCode.STALE, ErrorCode.DISK_STALLED, ErrorCode.OVERLOADED
+
 
 class Consistency(msgspec.Struct, frozen=True):
     """How fresh the state has to be for one read."""
@@ -93,6 +103,12 @@ class Consistency(msgspec.Struct, frozen=True):
     #: For :attr:`ReadLevel.LOCAL` only: the maximum number of seconds since this node
     #: last had everything that a leader had committed; ``None`` for no limit.
     freshness: float | None = None
+    #: Whether the node's own copy will do if the leader is out of reach.
+    may_fall_back: bool = False
+
+
+#: The consistency of a read that names no level, unless the node has another default.
+PLAIN = Consistency(ReadLevel.LEASE, may_fall_back=True)
 
 
 class Freshness(msgspec.Struct, frozen=True):
@@ -106,6 +122,9 @@ class Freshness(msgspec.Struct, frozen=True):
     is_fresh: Callable[[], bool]
     #: Otherwise, waits until it can be read, or resolves with a refusal.
     wait: Callable[[], Pending[None]]
+    #: For :data:`PLAIN` only. Given that refusal, waits until the node's own copy can
+    #: be read instead, or raises a refusal. The caller must then tell its client.
+    fall_back: Callable[[Refusal], Awaitable[None]] | None = None
 
 
 class PendingRead(Pending[None]):
@@ -163,6 +182,10 @@ class ReadBatcher:
             self._schedule()
         return read
 
+    @property
+    def is_busy(self) -> bool:
+        return bool(self._waiting or self._in_flight)
+
     def give_up(self, read: PendingRead) -> None:
         """Drop an abandoned read, and cancel its barrier if no other read needs it."""
         self._deadline.end(read)
@@ -179,11 +202,10 @@ class ReadBatcher:
         read.resolve(Failure(self._on_timeout()))
 
     def refuse(self, refusal: Refusal) -> None:
-        """Fail the reads whose barriers are in flight."""
-        for reads in list(self._in_flight.values()):
-            while reads:
-                self.give_up(read := next(iter(reads)))
-                read.resolve(Failure(refusal))
+        """Fail all reads that are waiting."""
+        for read in [*chain(*self._in_flight.values()), *self._waiting]:
+            self.give_up(read)
+            read.resolve(Failure(refusal))
 
     def _schedule(self) -> None:
         """Schedule the next read barrier, unless too many are already in flight."""
@@ -232,6 +254,10 @@ class ReadBatcher:
 STARTUP_SECONDS = 2.0
 
 
+def _out_of_reach() -> Refusal:
+    return unavailable(ErrorCode.NO_LEADER, "this node cannot reach a leader")
+
+
 class Reads:
     """Serves reads from the store, once it is as fresh as each read requires."""
 
@@ -272,25 +298,27 @@ class Reads:
         }
         #: Whether this node has caught up with a cluster. Once true, it stays true.
         self._has_state = False
+        batcher = partial(ReadBatcher, server, clock, self._deadline, self._on_timeout)
+        in_flight = store.tuning.barriers_in_flight
         self._groups = {
-            level: ReadBatcher(
-                server,
-                clock,
-                self._deadline,
-                self._on_timeout,
-                partial(self._ask, confirmation),
+            level: batcher(
+                partial(self._ask, partial(server.read_barrier, confirmation)),
                 known.get(level, lambda: False),
-                store.tuning.barriers_in_flight,
+                in_flight,
             )
             for level, confirmation in _CONFIRMATIONS.items()
         }
+        self._plain = batcher(self._ask_briefly, known[ReadLevel.LEASE], in_flight)
+        self._local = self.freshness(Consistency(ReadLevel.LOCAL))
         server.on_change(self._poll)
 
     def _poll(self) -> None:
         """Refuse the reads that began to wait before this node fell behind."""
         if refusal := availability.refusal(self._server, Need.KEEPING_UP):
-            for group in self._groups.values():
+            for group in (*self._groups.values(), self._plain):
                 group.refuse(refusal)
+        elif self._plain.is_busy and not self._expects_leader:
+            self._plain.refuse(_out_of_reach())
 
     def read(self, key: str, consistency: Consistency) -> Deferred[Versioned | None]:
         """Read a key from this node's own state, once the state is fresh enough."""
@@ -304,6 +332,8 @@ class Reads:
     def freshness(self, consistency: Consistency) -> Freshness:
         """Return the freshness check for the given consistency settings."""
         level = consistency.level
+        if consistency.may_fall_back:
+            return Freshness(self._plain.is_fresh, self._plain.wait, self._fall_back)
         if level in self._groups:
             return Freshness(self._groups[level].is_fresh, self._groups[level].wait)
         if level is ReadLevel.AUTO:
@@ -379,15 +409,61 @@ class Reads:
             )
         return None
 
-    def _ask(self, confirmation: ReadConfirmation) -> Deferred[None]:
+    def _ask(self, barrier: Callable[[], Deferred[None]]) -> Deferred[None]:
         """Run a read barrier, retrying if the leader changes or is unreachable."""
         if refusal := availability.refusal(self._server, Need.FRESH_READ):
             return fail(refusal)
-        barrier = self._retrier.call(
-            lambda: self._server.read_barrier(confirmation).addCallback(self._check),
-            *_RETRYABLE,
+        passed = self._retrier.call(
+            lambda: barrier().addCallback(self._check), *_RETRYABLE
         )
-        return barrier.addErrback(self._barrier_failed)
+        return passed.addErrback(self._barrier_failed)
+
+    @property
+    def _election_seconds(self) -> float:
+        return self._server.consensus.timing.election_timeout * TICK
+
+    @property
+    def _expects_leader(self) -> bool:
+        """Whether this node can ask a leader, or probably can in a moment."""
+        server = self._server
+        if availability.refusal(server, Need.FORWARDING):
+            return False
+        if server.consensus.leader_id is not None or self._is_starting:
+            return True
+        # A leader that is lost sooner than its silence would show is handing over.
+        staleness = server.health.staleness
+        return staleness is not None and staleness < self._election_seconds
+
+    def _ask_briefly(self) -> Deferred[None]:
+        """Run a barrier for plain reads; the leader has an election timeout for it."""
+        if not self._expects_leader:
+            return fail(_out_of_reach())
+        server = self._server
+        seconds = self._election_seconds
+        if self._is_starting:
+            # Its own copy could not be read any sooner.
+            left = self._started_at + STARTUP_SECONDS - self._clock.seconds()
+            seconds = max(seconds, left)
+        timer = self._clock.callLater(
+            seconds, lambda: self._plain.refuse(_out_of_reach())
+        )
+
+        def stop_timer[T](outcome: T) -> T:
+            if timer.active():
+                timer.cancel()
+            return outcome
+
+        def barrier() -> Deferred[None]:
+            index = server.confirm_leader(ReadConfirmation.LEASE)
+            return index.addCallback(stop_timer).addCallback(server.until_applied)
+
+        return self._ask(barrier).addBoth(stop_timer)
+
+    async def _fall_back(self, refusal: Refusal) -> None:
+        if refusal.code in _FINAL and self._expects_leader:
+            raise refusal
+        if not self._local.is_fresh():
+            await self._local.wait()
 
     def _check(self, _: None) -> None:
         availability.require(self._server, Need.CONSENSUS)

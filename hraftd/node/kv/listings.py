@@ -19,7 +19,7 @@ from __future__ import annotations
 from contextlib import suppress
 from heapq import merge
 from itertools import groupby
-from operator import attrgetter, itemgetter
+from operator import attrgetter
 from typing import TYPE_CHECKING
 
 from hraftd.node.kv.earlier_records import EarlierRecords, Pin
@@ -27,7 +27,7 @@ from hraftd.node.kv.records import Listing, encode_index
 from hraftd.node.kv.undo import Forgotten
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Generator
+    from collections.abc import Callable, Generator, Iterator
 
     from hraftd.node.kv.earlier_records import Version
     from hraftd.node.kv.store import KeyValueStore
@@ -159,11 +159,14 @@ class Listings:
         :raises Forgotten: if a forgotten change has set one of the keys.
         """
         records = self._store.records(pin.prefix, pin.after)
-        current = ((key, record, _NEVER, None) for key, record in records)
+        current: Iterator[Version] = (
+            (key, record, _NEVER, None) for key, record in records
+        )
         # A record begins with its index, so comparing bytes is enough.
         too_new = encode_index(pin.index + 1)
         known = encode_index(pin.known + 1)
-        by_key = groupby(merge(current, *self._earlier.versions(pin)), itemgetter(0))
+        by_key = groupby(merge(current, *self._earlier.versions(pin)), lambda it: it[0])
+        key: str
         for examined, (key, versions) in enumerate(by_key, 1):
             # Of a key's versions, the oldest comes first.
             version = next((it for it in versions if it[2] > pin.index), None)

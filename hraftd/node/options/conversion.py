@@ -87,7 +87,10 @@ class _Conversion:
             proxies = tuple(map(parse_proxy, self._options.proxies))
         with errors_for("--etcd-version"):
             etcd_version = checked_etcd_version(self._options["etcd-version"])
-        read_levels = {level.value: level for level in ReadLevel}
+        read_level = None
+        if self._options["read-level"] is not None:
+            levels = {level.value: level for level in ReadLevel}
+            read_level = parse_choice(self._options, "read-level", levels)
         ways = {way.value: way for way in OnFollower}
         raft_endpoint, raft = self._listener("raddr", "radv")
         http_endpoint, http = self._listener("haddr", "hadv")
@@ -106,7 +109,7 @@ class _Conversion:
             data_dir=self._data_dir(server_id),
             join=self._join(),
             on_follower=parse_choice(self._options, "on-follower", ways),
-            read_level=parse_choice(self._options, "read-level", read_levels),
+            read_level=read_level,
             snapshots=self._snapshots(),
             votes=self._votes(),
             leases=self._leases(),

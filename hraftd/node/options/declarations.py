@@ -47,7 +47,13 @@ class NodeOptions(usage.Options):
             "error",
             "How followers handle writes: error|redirect|forward",
         ],
-        ["read-level", None, "local", f"Level of reads: {'|'.join(READ_LEVELS)}"],
+        [
+            "read-level",
+            None,
+            None,
+            f"Level of reads: {'|'.join(READ_LEVELS)} "
+            "[lease, or local without a leader]",
+        ],
         ["election-timeout", None, "500ms", "Time without a leader before an election"],
         ["clock-drift", None, "5%", "Maximum difference in clock rates, for leases"],
         ["snapshot-threshold", None, None, "Log entries between snapshots [8192]"],

@@ -12,6 +12,7 @@ from hraftd.common.steps import run_in_steps
 from hraftd.node.gateway.reads import Consistency
 from hraftd.node.kv.listings import Listings
 from hraftd.node.kv.undo import Forgotten
+from hraftd.node.web.fresh_reads import wait_until_fresh
 from hraftd.node.web.key_responses import keys_listed
 from hraftd.server.requests.error_codes import ErrorCode
 from hraftd.server.requests.refusals import Refusal
@@ -53,7 +54,7 @@ class EarlierPages:
         index = page.at
         assert index is not None
         if not freshness.is_fresh():
-            await freshness.wait().as_deferred()
+            await wait_until_fresh(request, freshness).as_deferred()
         if index > gateway.applied_index:
             # This node is behind, or the index belongs to another cluster.
             await gateway.until_fresh(Consistency(ReadLevel.LINEARIZABLE))

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 from twisted.internet.defer import Deferred, DeferredLock
 
+from hraftd.common.parsing import ReadLevel
 from hraftd.common.steps import pause, run_in_steps
 from hraftd.node.etcd_api.grpc import messages
 from hraftd.node.etcd_api.grpc.calls import Call, GrpcRequest
@@ -64,7 +65,7 @@ class SnapshotCall(Call, kw_only=True):
         try:
             availability.require(self.context.server, Need.ETCD_SNAPSHOT)
             # Like a backup, this works on the last member that is left of a cluster.
-            await backend.requests.until_fresh(gateway.read_level)
+            await backend.requests.until_fresh(gateway.read_level or ReadLevel.LOCAL)
         except Refusal as refusal:
             # After "unavailable", etcdctl would ask this node again for ever.
             advice = _ANYWAY if "level=none" in refusal.message else ""

@@ -85,7 +85,7 @@ _HEADERS = (
 )
 _READABLE = (
     b"ETag, Location, Retry-After, Hraftd-Cluster, Hraftd-Heartbeat, Hraftd-TTL, "
-    b"Hraftd-Index, Hraftd-Members"
+    b"Hraftd-Index, Hraftd-Members, Hraftd-Fallback"
 )
 
 

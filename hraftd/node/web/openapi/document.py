@@ -38,6 +38,13 @@ _TTL_LEFT: Json = {
         "schema": {"type": "number"},
     }
 }
+_FALLBACK: Json = {
+    "Hraftd-Fallback": {
+        "description": "Present if the read named no level and the node could not "
+        "reach a leader, so that the result may be stale.",
+        "schema": {"type": "string", "enum": ["local"]},
+    }
+}
 
 #: The description and body schema of each error, keyed by status.
 _ERRORS = {
@@ -173,7 +180,13 @@ _PARAMETERS = {
         "query", "exclude", "An etcd alarm or check to disregard; repeatable.", _STRING
     ),
     "verbose": _parameter("query", "verbose", "List the checks that pass.", _STRING),
-    "level": _parameter("query", "level", "How fresh the result must be.", _LEVEL),
+    "level": _parameter(
+        "query",
+        "level",
+        "How fresh the result must be. The default is lease, or local if the node "
+        "cannot reach a leader.",
+        _LEVEL,
+    ),
     "query_level": _parameter(
         "query",
         "level",
@@ -183,7 +196,7 @@ _PARAMETERS = {
     "freshness": _parameter(
         "query",
         "freshness",
-        "With level=local, fail if this node's data may be older than this.",
+        "Read this node's own copy, but fail if it may be older than this.",
         _DURATION,
     ),
     "ttl": _parameter(
@@ -449,7 +462,7 @@ def _listing() -> Json:
     operation = _operation(
         operation_id="listKeys",
         summary="List keys in byte order",
-        response=_success("Page"),
+        response={**_success("Page"), "headers": _FALLBACK},
         errors=(410, 503),
         parameters=(
             "prefix",
@@ -492,7 +505,7 @@ _PATHS: Json = {
             summary="Read the value of a key",
             response={
                 "description": "The value as JSON, or as plain text with ``raw``.",
-                "headers": _ETAG | _TTL_LEFT,
+                "headers": _ETAG | _TTL_LEFT | _FALLBACK,
                 "content": {
                     "application/json": {"schema": ref("Value")},
                     "text/plain": {"schema": _STRING},
@@ -500,7 +513,7 @@ _PATHS: Json = {
             },
             errors=(404, 412, 503),
             parameters=("raw", "level", "freshness", "if_match", "if_none_match"),
-            not_modified={**_NOT_MODIFIED, "headers": _ETAG},
+            not_modified={**_NOT_MODIFIED, "headers": _ETAG | _FALLBACK},
         ),
         "put": _operation(
             operation_id="setKey",
@@ -668,7 +681,8 @@ _PATHS: Json = {
             response=_raw(
                 "A backup that can be sent to ``POST /restore``.",
                 "application/octet-stream",
-            ),
+            )
+            | {"headers": _FALLBACK},
             errors=(503,),
             parameters=("level", "freshness"),
         ),

@@ -20,7 +20,7 @@ from hraftd.common.parsing import (
     quote_briefly,
 )
 from hraftd.node.gateway.forwarding import OnFollower
-from hraftd.node.gateway.reads import Consistency
+from hraftd.node.gateway.reads import PLAIN, Consistency
 from hraftd.raft.configuration import check_server_id
 from hraftd.security.rights import ETCD_KEYS
 from hraftd.server.requests.refusals import invalid
@@ -277,9 +277,13 @@ def milliseconds(seconds: str) -> int:
     return ceil(ttl * 1000)
 
 
-def consistency(parameters: Mapping[str, str], default: ReadLevel) -> Consistency:
+def consistency(
+    parameters: Mapping[str, str], default: ReadLevel | None
+) -> Consistency:
     """Return the read consistency that a query asks for, or else the default."""
-    name = parameters.get("level", default.value)
+    if default is None and parameters.keys().isdisjoint(FRESH):
+        return PLAIN
+    name = parameters.get("level", (default or ReadLevel.LOCAL).value)
     try:
         level = ReadLevel(name)
     except ValueError:
