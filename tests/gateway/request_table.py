@@ -64,6 +64,9 @@ TABLE = """
     GET /key/a?level=none
     GET /readyz/non_learner
 .. oo .bm . zz ... .d ...
+    GET /key/a?level=local
+    GET /key?level=local
+.. oo .bm . zz h.. dd ...
     GET /key/a
     GET /key
 .. oo llm . rr h.s dd wll

@@ -75,8 +75,10 @@ def test_answers_match_the_table(condition: str, has_fast_paths: bool) -> None:
 
     column = list(CONDITIONS).index(condition)
     expected = {request: letters[column] for request, letters in rows()}
-    # A restore would disturb the other requests, so it comes last.
-    outcomes = ask(node, "^(?!POST /restore)") | ask(node, "/restore")
+    # A restore would disturb the other requests, so it comes last. A backup that asks
+    # the leader would find the node still sending an older snapshot to the others.
+    outcomes = ask(node, "/backup$")
+    outcomes |= ask(node, "^(?!POST /restore|GET /backup$)") | ask(node, "/restore")
     surprises = [
         f"{request} by {protocol}: not {expected[request]!r}, but {outcome}"
         for (request, protocol), outcome in outcomes.items()

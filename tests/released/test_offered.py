@@ -50,6 +50,9 @@ WITHHELD = {
     ),
 }
 
+#: Defaults that have changed, each with an upgrade step in the changelog.
+FORMER_DEFAULTS = {("", "--read-level"): "local"}
+
 #: Classes that only a client may instantiate, as their docstrings have always said.
 MADE_BY_CLIENTS = {
     *("hraftd.client.Lock", "hraftd.client.Election"),
@@ -193,7 +196,8 @@ def test_released_command_line_options_still_exist(version: str) -> None:
     for command, before in offered(version)["options"].items():
         now = options(command)
         for option, takes in before.items():
-            assert set(takes) <= set(now[option]), (command, option)
+            kept = set(takes) - {FORMER_DEFAULTS.get((command, option))}
+            assert kept <= set(now[option]), (command, option)
 
 
 @pytest.mark.slow

@@ -8,6 +8,7 @@ from twisted.internet.testing import StringTransport
 from twisted.logger import globalLogPublisher
 from twisted.python.failure import Failure
 
+from hraftd.common.parsing import ReadLevel
 from tests.tools.sites import build_site
 from tests.web import OneNode
 
@@ -23,7 +24,8 @@ class ClientPool:
 
     def __init__(self) -> None:
         self.clock = Clock()
-        node = OneNode(self.clock)
+        # The clock jumps, which ends the leader's lease.
+        node = OneNode(self.clock, read_level=ReadLevel.LOCAL)
         self.site = build_site(
             node.gateway, node.server, self.clock, max_connections=LIMIT
         )

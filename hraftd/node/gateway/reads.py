@@ -460,10 +460,10 @@ class Reads:
         return self._ask(barrier).addBoth(stop_timer)
 
     async def _fall_back(self, refusal: Refusal) -> None:
-        if refusal.code in _FINAL and self._expects_leader:
-            raise refusal
         if not self._local.is_fresh():
             await self._local.wait()
+        if refusal.code in _FINAL and self._expects_leader:
+            raise refusal
 
     def _check(self, _: None) -> None:
         availability.require(self._server, Need.CONSENSUS)
