@@ -215,7 +215,7 @@ def secure(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Return the node's security directory, with the password of ``app`` next to it."""
     made = tmp_path_factory.mktemp("cluster") / "secure"
     run("secure", str(made))
-    user = run("user", str(made), "app", "write:app/").out.strip()
+    user = run("user", str(made), "app", "write:app/", "write:apt/a/").out.strip()
     made.with_name("app").write_text(user)
     return made
 
@@ -245,6 +245,7 @@ def ask(monkeypatch: pytest.MonkeyPatch, node: ServedNode) -> Ask:
 
         try:
             options = read_options(words[0], words[1:])
+            dispatch.prepare(words[0], options, screen)
             status = node.background.wait(perform)
         except CommandError as stop:
             return Ran(stop.status, screen.out.getvalue(), stop.line)
@@ -279,6 +280,20 @@ def test_ca_and_user_environment_variables_grant_only_that_users_access_rights(
     for words in (["history"], ["list"], ["delete", "--prefix"]):
         assert "write 'app/'" in ask(*words, "app", **told).err
         assert ask(*words, "app/", **told).status == DONE
+
+
+def test_user_may_import_into_all_prefixes_that_they_may_write(
+    ask: Ask, secure: Path, tmp_path: Path
+) -> None:
+    def load(values: dict[str, int]) -> Ran:
+        (tmp_path / "a.json").write_text(json.dumps(values))
+        return ask("import", str(tmp_path / "a.json"), **told)
+
+    told = {"CA": secure / "ca.pem", "USER": secure.with_name("app").read_text()}
+    assert "2 added" in load({"app/i": 1, "apt/a/i": 1}).out
+    assert "1 changed, 0 deleted, 1 unchanged" in load({"app/i": 1, "apt/a/i": 2}).out
+    assert "'apt/b/i'" in load({"app/i": 3, "apt/a/i": 3, "apt/b/i": 3}).err
+    assert ask("get", "app/i", **told).out == "1\n"
 
 
 @pytest.mark.medium

@@ -8,21 +8,29 @@ import posixpath
 import re
 import shlex
 from base64 import b64decode, b64encode
+from collections.abc import Iterable
 from functools import partial, wraps
 from typing import TYPE_CHECKING, Any
 
-from jinja2 import pass_environment
-from jinja2.filters import do_indent, do_items, make_attrgetter
+from jinja2 import pass_environment, pass_eval_context
+from jinja2.filters import (
+    do_indent,
+    do_items,
+    do_urlencode,
+    do_xmlattr,
+    make_attrgetter,
+)
 
 from hraftd.cli.templating import conversions
 from hraftd.cli.templating.keys import Keys, is_none
-from hraftd.cli.templating.printing import as_text, concatenate, modulo
+from hraftd.cli.templating.printing import as_text, concatenate, modulo, printable
 from hraftd.cli.templating.values import Value, describe
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator
+    from collections.abc import Callable, Iterator
 
     from jinja2 import Environment
+    from jinja2.nodes import EvalContext
 
 type Function = Callable[..., Any]
 
@@ -108,6 +116,19 @@ def _items(value: Any) -> object:
     return value.items() if isinstance(value, Value) else do_items(value)
 
 
+def _urlencode(value: Any) -> str:
+    if isinstance(value, str) or not isinstance(value, Iterable):
+        return do_urlencode(as_text(value))
+    pairs = value.items() if isinstance(value, dict) else value
+    return do_urlencode((as_text(name), as_text(item)) for name, item in pairs)
+
+
+@pass_eval_context
+def _xmlattr(context: EvalContext, members: Any, autospace: bool = True) -> str:
+    present = {name: printable(it) for name, it in members.items() if it is not None}
+    return do_xmlattr(context, present, autospace)
+
+
 def _b64decode(value: object, encoding: str = "utf-8") -> str:
     text = "".join(as_text(value).split())
     try:
@@ -191,6 +212,8 @@ def install(environment: Environment) -> None:
         "to_json": conversions.to_json,
         "to_nice_json": partial(conversions.to_json, indent=4, sort_keys=True),
         "tojson": partial(conversions.to_json, sort_keys=True),
+        "urlencode": _urlencode,
+        "xmlattr": _xmlattr,
     }
     tests: dict[str, Any] = environment.tests
     environment.tests |= {name: _for_types(tests[name]) for name in _TYPE_TESTS}

@@ -51,31 +51,37 @@ class Keys(dict[str, object]):
         self._texts = texts
         self._noun = noun
         self._path = path
+        self._sections: dict[str, Keys] = {}
+        is_nested = self._is_nested
         members: dict[str, object] = {
             name: Value(text, f"the {noun} {path + name!r}")
             for name, text in texts.items()
-            if not self._is_section or "/" not in name
+            if not (is_nested and "/" in name)
         }
-        if self._is_section:
-            members = self._sections | members
+        if is_nested:
+            members = {name: self._section(name) for name in self._groups} | members
         super().__init__(sorted(members.items()))
 
     @property
-    def _is_section(self) -> bool:
-        """Whether members are nested. Beyond an import's depth, they are flat again."""
+    def _is_nested(self) -> bool:
+        """Whether this is a section, and no deeper than an imported one can be."""
         return 0 < self._path.count("/") <= MAX_DEPTH
 
     @cached_property
-    def _sections(self) -> dict[str, Keys]:
+    def _groups(self) -> dict[str, dict[str, str]]:
+        """The texts in each section, by the rest of their names."""
         groups: dict[str, dict[str, str]] = {}
         for name, text in self._texts.items():
             first, slash, rest = name.partition("/")
             if slash:
                 groups.setdefault(first, {})[rest] = text
-        return {
-            name: Keys(texts, self._noun, f"{self._path}{name}/")
-            for name, texts in groups.items()
-        }
+        return groups
+
+    def _section(self, name: str) -> Keys | None:
+        if name in self._groups and name not in self._sections:
+            path = f"{self._path}{name}/"
+            self._sections[name] = Keys(self._groups[name], self._noun, path)
+        return self._sections.get(name)
 
     @cached_property
     def _has_empty_names(self) -> bool:
@@ -88,7 +94,7 @@ class Keys(dict[str, object]):
         found = super().get(text)
         if found is None:
             first, slash, rest = text.partition("/")
-            found = self._sections.get(first)
+            found = self._section(first)
             if found is not None and slash:
                 return found._find(rest)
         if isinstance(found, Keys) and found._has_empty_names:

@@ -11,7 +11,7 @@ import json
 import operator
 import re
 from contextlib import suppress
-from functools import cached_property, partial
+from functools import partial
 from typing import TYPE_CHECKING, Any, NoReturn, Self
 
 from jinja2 import Undefined
@@ -50,17 +50,24 @@ def describe(value: object) -> str:
 class Value(str):
     """The text of a key or of an environment variable."""
 
+    # A dictionary for each key would take several times the memory of its text.
+    __slots__ = ("_meaning", "source")
+
     #: Where the text comes from, such as ``the key 'port'``.
     source: str
+    #: Set at its first use.
+    _meaning: Any
 
     def __new__(cls, text: str, source: str) -> Self:
         value = super().__new__(cls, text)
         value.source = source
         return value
 
-    @cached_property
+    @property
     def meaning(self) -> Any:
-        return meaning_of(str(self))
+        if not hasattr(self, "_meaning"):
+            self._meaning = meaning_of(str(self))
+        return self._meaning
 
     @property
     def is_only_text(self) -> bool:
@@ -201,7 +208,7 @@ class Value(str):
             return self._as_sequence()[index]
         # The slice can be printed, but must not pass for a shorter list.
         part = Value(str(self)[index], self.source)
-        part.meaning = self.meaning
+        part._meaning = self.meaning
         return part
 
     def count(self, *arguments: Any) -> int:

@@ -174,6 +174,8 @@ def test_only_an_absent_file_is_optional():
         ('"<" | tojson + keys.db.user', '"<"x&y'),
         ('"<" | safe + keys.db.user', "<x&y"),
         ('"<" | e + keys.db.user', "&lt;x&y"),
+        ('{"a": keys.db.user, "b": none} | xmlattr', ' a="x&amp;y"'),
+        ('{"a": keys.db.user} | urlencode ~ " " | urlencode', "a=x%26y%20"),
         # Ansible's names.
         ('"\xe9" | b64encode ~ "w6\\nk=" | b64decode', "w6k=\xe9"),
         (r'keys.host | regex_replace("(D.)\\..*", "\\1", ignorecase=true)', "db"),
@@ -242,6 +244,8 @@ def test_doubtful_expression_fails_with_advice_and_without_the_value(
         "X | string",
         "X | quote",
         "[X] | join",
+        '{"a": X} | urlencode',
+        '{"a": [X]} | xmlattr',
         '"%s" % (X,)',
         '"%s" | format(X)',
         '"{}".format(X)',
