@@ -92,7 +92,12 @@ _MOST_SECONDS = 12.0
 _SLOW_TIMEOUT = 900
 
 #: Fixtures that every test gets from pytest, its plugins or this file.
-_FIXTURES_OF_ALL_TESTS = {"request", "twisted_greenlet", "_seeded_jitter"}
+_FIXTURES_OF_ALL_TESTS = {
+    "request",
+    "twisted_greenlet",
+    "_seeded_jitter",
+    "_unthrottled_warnings",
+}
 
 #: More workers than this would spend most of their time importing the same modules.
 _MOST_PROCESSES = 4
