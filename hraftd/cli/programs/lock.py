@@ -131,6 +131,9 @@ async def _run(lock: Lock, options: Namespace, screen: Screen) -> int:
         # The slot of an outer command does not go with this name and token.
         variables.pop(SLOT, None)
     outcome = await supervisor.start(options.command, variables)
+    if not supervisor.has_started:
+        # The job has not run, so another machine should get its chance.
+        lock._held.drop_hold()
     if not outcome.expired:
         return outcome.exit_status(options.command[0])
     reason = f"the lock {lock.name!r} was not renewed in time"

@@ -198,3 +198,17 @@ def test_lock_that_has_outlasted_its_hold_is_released_at_once(world: World) -> N
     world.end_program()
     assert world.shell.ended(holder).status == 0
     assert world.shell.run("list").out == ""
+
+
+@pytest.mark.parametrize("options", ["", "--limit 1"])
+@pytest.mark.parametrize("has_started", [False, True])
+def test_lock_is_not_held_for_a_program_that_could_not_start(
+    world: World, options: str, has_started: bool
+) -> None:
+    """A program that has run may exit with the same status."""
+    holder = world.shell.begin(f"lock job --hold 30s {options} -- program")
+    world.settle()
+    world.programs[0].has_started = has_started
+    world.end_program(127)
+    assert world.shell.ended(holder).status == 127
+    assert ("job" in world.shell.run("list").out) == has_started

@@ -25,6 +25,7 @@ class FakeProgram:
 
     def __init__(self) -> None:
         self.is_stopping = False
+        self.has_started = True
         self.ended: Deferred[Outcome] = Deferred()
 
     def start(self, command: list[str], environment: Mapping[str, str]) -> Deferred:
