@@ -107,7 +107,9 @@ class FakeServer:
     consensus: Any = None
     health: Any = None
 
-    def admit(self, cluster_id: str, sender: str) -> Deferred[None]:
+    def admit(
+        self, cluster_id: str, sender: str, *, is_listed: bool = True
+    ) -> Deferred[None]:
         """Accept peers of the same cluster."""
         if self.admission is not None:
             return self.admission
