@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import signal
 from contextlib import suppress
 from math import inf
 from typing import TYPE_CHECKING
@@ -55,7 +54,7 @@ async def render(client: Client, options: Namespace, screen: Screen) -> int:
             raise
         # Ctrl-C is the normal way to end a watch.
         if stop.status != INTERRUPTED:
-            name = signal.Signals(options.signals.ending.number).name
+            name = options.signals.ending.name
             screen.error(f"hraftd render: stopped watching because of {name}")
             raise
     finally:

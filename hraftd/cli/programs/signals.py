@@ -46,6 +46,10 @@ class Signal:
     from_terminal: bool = False
 
     @property
+    def name(self) -> str:
+        return signal.Signals(self.number).name
+
+    @property
     def status(self) -> int:
         """The exit status that a shell reports for a process killed by this signal."""
         return 128 + self.number
@@ -127,7 +131,7 @@ class Signals:
         """Record a signal. Safe to call from any thread."""
         if received.number == signal.SIGINT:
             self.was_interrupted = True
-        is_reload = signal.Signals(received.number).name in _RELOADING
+        is_reload = received.name in _RELOADING
         if is_reload and self.on_reload is not None:
             self._reactor.callFromThread(self.on_reload)
             return
