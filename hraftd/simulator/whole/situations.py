@@ -74,6 +74,10 @@ class Situation(Enum):
     # Leaders.
     READ_AT_DEPOSED_LEADER = "a read at a deposed leader"
 
+    # Reads.
+    FALLBACK = "a read without a level that falls back to the node's own copy"
+    OVERTAKEN_LISTING = "a listing whose keys change between its pages"
+
     # Writes.
     RETRY_OF_APPLIED_WRITE = "a retry of a write that was already applied"
     SHARED_ENTRY = "several of etcd's writes in one entry"

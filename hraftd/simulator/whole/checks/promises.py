@@ -42,7 +42,13 @@ class Promise(Enum):
     #: write only while there is a deposed leader. A ``local`` read has the writes from
     #: before its node started. The half second of ``weak`` and the limit in
     #: ``freshness`` are checked unless something is slow or a fault has just ended.
+    #: A read without a level counts as ``lease`` unless its header says otherwise,
+    #: which it never does at a healthy node of a calm cluster.
     LINEARIZABLE = "requests are linearizable"
+    #: Its pages may come from any nodes. A page is refused only after a restart, a
+    #: snapshot or a restore, or if the listed keys have changed and the undo log is
+    #: small.
+    LISTINGS = "a listing of several pages shows one state"
     #: This holds even if etcd's keys are also written through hraftd's own API. A range
     #: is refused as compacted only for the documented reasons.
     PAST = "a read at an earlier revision is right or refused"
