@@ -116,7 +116,7 @@ def _in_threads(job: Job, calls: Sequence[Callable[[str], None]]) -> None:
 
 def _http_client(job: Job) -> None:
     """Make minimal requests: no JSON, no retries and no idempotency keys."""
-    query = "" if job.level == "local" else "?level=linearizable"
+    query = f"?level={job.level or 'linearizable'}"
 
     def call(connection: HTTPConnection, key: str) -> None:
         if job.is_read:

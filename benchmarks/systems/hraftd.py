@@ -282,7 +282,7 @@ def _request(kind: Kind, value: str) -> Request:
             page = f"/key?prefix={PREFIX}&limit={PAGE_KEYS}"
             return Request("GET", page, expected='"value"', expected_count=PAGE_KEYS)
         case Kind.LOCAL_READ:
-            return Request("GET", path)
+            return Request("GET", f"{path}?level=local")
         case Kind.LEASE_READ:
             return Request("GET", f"{path}?level=lease")
         case Kind.LINEARIZABLE_READ:
