@@ -394,10 +394,18 @@ def test_cache_does_not_hide_a_denial_of_access(path, addresses, refusal):
     assert start_in_outage(path, addresses=(C,)) == {"k": "staging"}
 
 
-def test_silent_nodes_do_not_hide_a_refusal(path):
+def test_denial_by_one_node_of_three_leaves_the_cache_alone(path):
     world = World(A, B, C)
-    world[A].otherwise = world[B].otherwise = SILENT
-    world[C].otherwise = FORBIDDEN
+    world[A].otherwise = WRONG_PASSWORD
+    mirror = world.result_of(world.client.mirror("k", cache=path).start(), 2.1)
+    world.pass_time(25, step=0.25)
+    assert (mirror, path.exists()) == ({"k": "old"}, True)
+
+
+def test_silent_node_does_not_hide_a_refusal_by_the_majority(path):
+    world = World(A, B, C)
+    world[A].otherwise = SILENT
+    world[B].otherwise = world[C].otherwise = FORBIDDEN
     with pytest.raises(Refused):
         world.result_of(world.client.mirror("k", cache=path).start(), 2.1)
     assert not path.exists()
