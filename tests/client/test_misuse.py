@@ -36,10 +36,15 @@ def test_mirror_refuses_a_key_outside_its_prefix(look_up):
     mirror = world.result_of(world.client.mirror("flags/").start())
     assert look_up(mirror, "flags/a")
     assert mirror.get("flags/b") is None
-    for unstarted in Client().mirror("flags/"), AsyncClient().mirror("flags/"):
-        for each in mirror, unstarted:
-            with pytest.raises(ValueError, match="pass the whole key"):
-                look_up(each, "a")
+    with pytest.raises(ValueError, match="pass the whole key"):
+        look_up(mirror, "a")
+
+
+def test_blocking_mirror_knows_its_prefix_too(address):
+    with Client(address) as client, client.mirror("flags/") as mirror:
+        assert mirror.get("flags/b") is None
+        with pytest.raises(ValueError, match="pass the whole key"):
+            mirror.get("b")
 
 
 @pytest.mark.parametrize(

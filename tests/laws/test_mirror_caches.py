@@ -44,9 +44,9 @@ DENIAL_SECONDS = 6
 #: Each way to read a mirror.
 READS = [
     *(dict, len, list),
-    lambda it: it["k"],
-    lambda it: it.get("k"),
-    lambda it: "k" in it,
+    lambda it: it[it._prefix],
+    lambda it: it.get(it._prefix),
+    lambda it: it._prefix in it,
     lambda it: list(it.keys()),
     lambda it: it.items(),
     lambda it: it.values(),

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from datetime import timedelta
 from random import Random
 from typing import TYPE_CHECKING, Any
@@ -29,9 +28,6 @@ if TYPE_CHECKING:
     from hraftd.simulator.whole.users.conformance.rounds import Round
 
 _STEPS = 16
-
-#: The keys that a proxy with a path prefix would change.
-_UNSAFE = re.compile(r"//|\n|/\.\.?(/|$)")
 
 
 async def use_client(round_: Round) -> None:
@@ -91,11 +87,6 @@ class _ClientKeys:
         round_ = self._round
         model = self._model
         client = self._client
-        if self._proxy is not None and self._proxy.path:
-            for key in filter(_UNSAFE.search, list(model.names)):
-                round_.expect_error(ValueError, lambda: client.get(key))  # noqa: B023
-                model.names[model.names.index(key)] = round_.prefix + str(len(key))
-            model.names = list(dict.fromkeys(model.names))
         if self._proxy is not None and round_.chance(0.3):
             await self._be_refused(self._proxy)
         steps = {

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import re
+from posixpath import normpath
 from typing import TYPE_CHECKING, Any
+from urllib.parse import quote, unquote
 
 from twisted.internet.protocol import Factory, Protocol
 
@@ -86,12 +88,13 @@ class _Relay(Protocol):
             status, body = round_.one_of(*_REJECTIONS)
             self._respond(status, {}, body)
             return
+        route, mark, query = target[len(path) :].decode().partition("?")
+        # Like nginx, it decodes the path, merges slashes and resolves dots.
+        target = f"{quote(normpath(unquote(route)))}{mark}{query}".encode()
         response = None
         if connection := await Connection.open(round_.user):
             round_.resources.callback(connection.close)
-            response = await connection.send(
-                b" ".join((method, target[len(path) :], rest))
-            )
+            response = await connection.send(b" ".join((method, target, rest)))
             connection.close()
         if response is None or fails:
             status, body = round_.one_of(*_ERRORS)
