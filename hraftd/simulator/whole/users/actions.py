@@ -200,7 +200,7 @@ class Actions:
         return Action(
             prefix,
             DeletePrefix(prefix),
-            "delete_prefix",
+            "_delete_prefix",
             (prefix,),
             {},
             lambda done: Applied(done.index, done.deleted),

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 from attrs import evolve, field, frozen
 from twisted.internet.defer import gatherResults
 
+from hraftd.client.errors import PreconditionFailed
 from hraftd.client.keys import KeyMethods
 from hraftd.client.responses import InvalidResponse, parse_optional_value
 from hraftd.node.gateway.forwarding import SEEN_SECONDS
@@ -113,7 +114,9 @@ async def send_to(
 def _exchange_for(user: User, action: Action) -> Exchange:
     """Let the client build the request for an action, without sending it."""
     method = vars(KeyMethods)[action.method]
-    call = method.function(user.client, *action.arguments, **action.options)
+    call = method.function(
+        user.client, *action.arguments, **action.options, timeout=None
+    )
     http = call.request.forwarded() if call.request.is_mutating else call.request
     if user.rng.random() < 0.6:
         headers = {k: v for k, v in http.headers.items() if k != _IDEMPOTENCY_KEY}
@@ -270,6 +273,9 @@ class _Batch:
             if is_ordered and exchange.name.startswith("etcd") and reply.status == 200:
                 revision = int(reply.content["header"]["revision"])
                 history.record_revision(request, revision, request.start)
+        except PreconditionFailed as error:
+            # The client has sent this key in a transaction, which gets no 412.
+            history.end(request, ConditionFailed(as_versioned(error.found)))
         except InvalidResponse, LookupError:
             details = f"{request} got a {reply.status}: {reply.content!r:.200}"
             self._user.verdict.fail(Promise.OWN_RESPONSE, details)
