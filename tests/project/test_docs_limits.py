@@ -36,7 +36,7 @@ LIMITS = {
     "Changes": [TUNING.history_changes, TUNING.history_bytes],
     "Previous values": [TUNING.undo_bytes],
     "Unfinished listings": [TUNING.pinned_listings, TUNING.backlog_bytes],
-    "Names of deleted etcd keys": [TUNING.deletion_bytes],
+    "Names of deleted keys": [TUNING.deletion_bytes],
     "Idempotency keys": [SHARED.idempotency_keys, SHARED.idempotency_bytes],
     "Pending writes": [TUNING.pending_proposals, TUNING.pending_bytes],
     "Pending reads": [TUNING.pending_reads],
