@@ -42,6 +42,7 @@ async def test_writes_are_not_applied_twice_when_the_leader_is_killed(
     write must succeed or have an unknown outcome, and each successful write must be
     stored at the index that was returned.
     """
+    caplog.set_level("INFO", "hraftd.client")
     endpoints = [node.http for node in trio]
     told: dict[str, int | None] = {}
     stopping = False

@@ -16,6 +16,7 @@ from twisted.internet.defer import DeferredList
 
 from hraftd.cli.exit_codes import FAILED, CommandError
 from hraftd.client import HraftdError, NotAuthenticated, Refused, Unavailable
+from hraftd.client.failover.denials import DENIALS
 from hraftd.client.responses import NOT_HRAFTD
 from hraftd.client.transport.transport_errors import is_authority_untrusted
 from hraftd.common.addresses import split_https
@@ -69,9 +70,10 @@ class Survey:
             # The nodes may be slow or restarting. Wait for one, or fail as usual.
             try:
                 await client.status()
-            except Refused:
+            except HraftdError as error:
                 # Unlike a timeout, a refusal speaks of only one node.
-                if screen is not None:
+                is_refusal = isinstance(error, Refused) or error.code in DENIALS
+                if is_refusal and screen is not None:
                     for address in survey.errors:
                         screen.error(survey.describe_error(address))
                 raise
@@ -198,8 +200,12 @@ async def endpoints_of_one_cluster(
     scheme = max(split_https(endpoint)[0] for endpoint in options.endpoint)
     try:
         survey = await Survey.of_endpoints(client, options)
-    except Refused as error:
-        if error.status != 401 or options.user or options.secure:
+    except HraftdError as error:
+        # If most endpoints are down, a denial is reported as an outage, with its code.
+        needs_login = isinstance(error, NotAuthenticated) or (
+            error.code == "not_authenticated"
+        )
+        if not needs_login or options.user or options.secure:
             raise
         # An anonymous client may have the right to import, but never to see a status.
         return [scheme + address for address in endpoint_addresses(options)]
