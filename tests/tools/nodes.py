@@ -177,7 +177,7 @@ class NodeProcess(Program):
 
     def get(self, key: str) -> str | None:
         """Return the node's local value; ``None`` if missing or not caught up yet."""
-        answer = self.ask("GET", f"/key/{key}")
+        answer = self.ask("GET", f"/key/{key}?level=local")
         if answer.status in (404, 503):
             return None
         value: str = answer.content[key]
