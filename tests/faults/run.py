@@ -142,7 +142,7 @@ def judge(clients: Clients, nodes: Sequence[NodeProcess]) -> dict[str, str]:
     for node in nodes:
         with closing(Connection(node.http_port)) as connection:
             for key in (*clients.keys, *clients.once):
-                answer = connection.ask("GET", f"/key/{key}")
+                answer = connection.ask("GET", f"/key/{key}?level=local")
                 assert answer.status in (200, 404), answer
                 value = answer.content.get(key) if answer.status == 200 else None
                 assert value == found.get(key), f"{node.id} differs at {index}"

@@ -10,6 +10,7 @@ that of etcd's keys (:mod:`hraftd.node.kv.etcd.deletions`).
 from __future__ import annotations
 
 from itertools import repeat
+from sys import getsizeof
 from typing import TYPE_CHECKING
 
 from attrs import define, field
@@ -18,9 +19,6 @@ from hraftd.node.kv.etcd.deletions import summarise
 
 if TYPE_CHECKING:
     from hraftd.common.tuning import Tuning
-
-#: The bytes that a removal counts for besides its key.
-_OVERHEAD = 16
 
 
 @define(eq=False)
@@ -37,7 +35,7 @@ class Removals:
     def add(self, keys: list[str], index: int) -> None:
         """Record that keys were removed at an index."""
         self._recent += zip(keys, repeat(index))
-        self._bytes += _OVERHEAD * len(keys) + sum(map(len, keys))
+        self._bytes += sum(map(getsizeof, keys))
         if self._bytes > self._tuning.deletion_bytes:
             older = sorted([*self._recent, *self._older.items()])
             self._older = summarise(older, self._tuning.deletion_prefixes)
