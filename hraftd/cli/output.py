@@ -20,7 +20,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, NoReturn, TextIO
 
-from attrs import define, field
+from attrs import asdict, define, field
 
 from hraftd.cli.closed_pipe import is_broken_pipe
 from hraftd.common.printable import printable
@@ -30,6 +30,8 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
 
     from rich.console import Console
+
+    from hraftd.client import Event, Item
 
 #: On a terminal, cells are first truncated to this many characters, which is wider than
 #: any terminal.
@@ -45,6 +47,14 @@ _to_json = json.JSONEncoder(ensure_ascii=False).encode
 
 #: Whatever ends a line for ``str.splitlines``, and so for some reader.
 _LINE_BREAK = re.compile("[\n\r\v\f\x1c-\x1e\x85\u2028\u2029]")
+
+
+def json_fields(key: Item | Event) -> dict[str, object]:
+    """Return the fields of a key or a change; ``ephemeral`` only if it has a mark."""
+    fields = asdict(key)
+    if key.ephemeral is None:
+        del fields["ephemeral"]
+    return fields
 
 
 def count_keys(keys: object) -> str:

@@ -28,6 +28,7 @@ from hraftd.node.gateway.backups.stale_uploads import StaleUploads
 from hraftd.node.gateway.expiry import Expiry
 from hraftd.node.gateway.gateway import Gateway
 from hraftd.node.gateway.writes.version_gate import VersionGate
+from hraftd.node.gateway.writes.version_upgrade import VersionUpgrade
 from hraftd.node.graceful_stop import GracefulStop
 from hraftd.node.joining.contact import address_of
 from hraftd.node.joining.leaderless import LeaderlessDiagnosis
@@ -170,6 +171,7 @@ def build_node(
         time_of_day=system.time_of_day,
         rng=system.rng,
     )
+    server.on_change(VersionUpgrade(server, store, gate).poll)
     protect_etcd_users(settings, gateway, events.on_failure)
     minimum_revision = MinimumRevision(server, gateway, reactor, settings.data_dir)
     quota = QuotaMonitor(

@@ -25,6 +25,8 @@ from hraftd.cli.exit_codes import (
 from hraftd.client import Client, Compacted
 from hraftd.client.failover.retry import Session
 from hraftd.node.gateway.limits import Limits
+from hraftd.node.kv.codec import encode_command
+from hraftd.node.kv.commands import MarkedTransaction, Set
 
 from . import Ran, Shell, Terminal
 
@@ -144,6 +146,7 @@ def test_import_writes_only_the_keys_that_changed(shell: Shell) -> None:
         "added": [],
         "changed": [],
         "deleted": [],
+        "overrides": [],
     }
 
 
@@ -228,16 +231,23 @@ def test_imported_key_is_permanent(shell: Shell, value: int) -> None:
 
 
 def test_keys_that_expire_are_neither_exported_nor_pruned(shell: Shell) -> None:
-    transient = {"p/login": "anna", "p/lock": f"{'0' * 32} a holder"}
+    transient = {"p/login": "anna", "p/sum": f"{'0' * 32}  app.tar"}
     for key, value in transient.items():
         shell.run(f"set {key} '{value}' --ttl 1h")
-    shell.run("set p/pool 'hraftd semaphore 2'")
+    limit = MarkedTransaction((), (Set((("p/lock", "hraftd semaphore 2"),)),))
+    shell.group.settled(shell.group.servers["node0"].propose(encode_command(limit)))
     assert shell.run("export p").status == CONDITION_FAILED
     assert load(shell, {"a": 1}, "--prefix p --prune").status == 0
     exported = shell.run("export p")
     assert (json.loads(exported.out), "3 keys" in exported.err) == ({"a": "1"}, True)
     assert "in use as a lock" in load(shell, {"lock": 1}, "--prefix p").err
     assert stored(shell).items() > transient.items()
+    checked = load(shell, {"a": 1}, "--prefix p --prune --check --json")
+    assert checked.status == DIFFERENT
+    assert json.loads(checked.out)["overrides"] == [*transient]
+    excluding = "--prefix p --prune --check --exclude login --exclude sum"
+    assert load(shell, {"a": 1}, excluding).status == 0
+    assert load(shell, {"sum": 1}, "--prefix p --dry-run").status == 0
     both_streams = io.StringIO()
     shell.output = lambda: both_streams
     assert "}\nhraftd export: left out" in shell.run("export p").out

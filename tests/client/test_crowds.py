@@ -167,7 +167,7 @@ def test_renewals_and_releases_do_not_wait_behind_ordinary_calls() -> None:
     world.pass_time(2.5)
     world.result_of(presence.__aexit__(None), 0.01)
     methods = [one.method for one in world.asked if one.method != "GET"]
-    assert methods == ["PUT", "POST", "POST", "POST"]
+    assert methods == ["POST"] * 4
 
 
 def test_queues_of_nodes_that_are_no_longer_used_are_dropped() -> None:

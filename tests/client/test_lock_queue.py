@@ -44,7 +44,7 @@ class Queue(RealWorld):
         return f"{LIMIT_VALUE_PREFIX}(limit {self.limit})"
 
     def _spy_on(self, client):
-        transact, list_keys, watch = client.transact, client.list, client.watch
+        transact, list_keys, watch = client._transact_lock, client.list, client.watch
 
         async def attempt(conditions, *rest, **options):
             self.calls.append("attempt")
@@ -61,7 +61,7 @@ class Queue(RealWorld):
             self.watched_after = options["after"]
             return watch(prefix, **options)
 
-        client.transact = lambda *a, **k: Deferred.fromCoroutine(attempt(*a, **k))
+        client._transact_lock = lambda *a, **k: Deferred.fromCoroutine(attempt(*a, **k))
         client.list, client.watch = listing, watching
 
     def new_claim(self):

@@ -122,10 +122,10 @@ def test_waiter_pauses_between_attempts_that_fail_at_once():
     waiting = world.other.lock("job", 60, wait=0.1 + seconds).acquire()
     world.pass_time(0.1)
     most = round(seconds / acquisition.PAUSE) + 1
-    world.other.transact = Mock(side_effect=[Unavailable("no leader")] * most)
+    world.other._transact_lock = Mock(side_effect=[Unavailable("no leader")] * most)
     leave(world, holder)
     assert world.result_of(waiting, seconds + 0.1) is False
-    assert world.other.transact.call_count > most / 2
+    assert world.other._transact_lock.call_count > most / 2
 
 
 @pytest.mark.parametrize("missed", ["nothing", "a roll call", "the entries' expiry"])

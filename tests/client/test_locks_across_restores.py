@@ -1,17 +1,11 @@
-"""A restore leaves every lock with its holder, whatever happens to the leader."""
+"""A restore leaves every lock with its holder, and ages the other TTLs."""
+
+import json
 
 import pytest
 from twisted.internet.defer import Deferred
 
 from hraftd.client import Get
-from hraftd.node.kv.codec import decode_command, encode_command
-from hraftd.node.kv.commands import BackupChunk, Delete, Set, Timestamped, Transaction
-from hraftd.node.kv.conditions import Absent
-from hraftd.node.kv.records import versioned
-from hraftd.node.kv.staged_backup import encode_restore_name
-from hraftd.node.kv.store import KeyValueStore
-from hraftd.raft.errors import TransferInProgress
-from tests.kv.backups import Restored
 from tests.tools.virtual_cluster import cluster
 
 __all__ = ["cluster"]
@@ -102,12 +96,78 @@ def test_holder_and_queue_outlast_a_restore(cluster, kind, in_backup, receiver):
         assert holder.lock.token > token
 
 
-def test_lock_that_only_the_backup_has_is_free(cluster):
+@pytest.mark.parametrize(("kind", "keys"), [("lock", "1 key"), ("semaphore", "2 keys")])
+def test_lock_that_only_the_backup_has_is_free(cluster, kind, keys):
     cluster.boot()
-    former = Contender(cluster, 1, KINDS["lock"]).holding()
+    former = Contender(cluster, 1, KINDS[kind]).holding()
     backup = backup_of(cluster)
+    assert restore(cluster, backup).content["warnings"] == []
     former.release()
-    assert restore(cluster, backup).content["keys"] == 0
+    restored = restore(cluster, backup).content
+    assert restored["keys"] == 0
+    [warning] = restored["warnings"]
+    assert warning.startswith(f"left out {keys} of locks and presences")
+
+
+def test_only_running_programs_are_present_after_a_restore(cluster):
+    cluster.boot()
+
+    def server(number):
+        program = Contender(
+            cluster, number, lambda client, ttl: client.present(f"s/{number}", "", ttl)
+        )
+        cluster.until(lambda: program.entered)
+        return program
+
+    def listed():
+        return cluster.succeed("GET /key?level=linearizable").content["keys"]
+
+    dead = server(1)
+    backup = backup_of(cluster)
+    dead.release()
+    live = server(2)
+    [before] = listed()
+    restore(cluster, backup)
+    [after] = listed()
+    assert (after["key"], after["index"]) == ("s/2", before["index"])
+    live.release()
+    assert listed() == []
+
+
+def without_time(backup):
+    """Return a backup as 2.0.0 would have written its header."""
+    first, header, chunks = backup.split(b"\n", 2)
+    fields = json.loads(header)
+    del fields["time"], fields["clock"]
+    return b"\n".join([first, json.dumps(fields).encode(), chunks])
+
+
+@pytest.mark.parametrize(
+    ("query", "change", "clock_error", "left", "warning"),
+    [
+        ("", bytes, 0, {"long": 40}, "1 key whose TTL has ended"),
+        ("", bytes, -3600, {"brief": 10, "long": 60}, None),
+        ("", without_time, 0, {}, "2 keys with a TTL, because this older backup"),
+        ("&resume_ttls", bytes, 0, {"brief": 10, "long": 60}, None),
+        ("&resume_ttls", without_time, 0, {"brief": 10, "long": 60}, None),
+    ],
+)
+def test_key_comes_back_with_the_time_that_it_has_left(
+    cluster, query, change, clock_error, left, warning
+):
+    cluster.boot()
+    cluster.succeed("PUT /key/brief?ttl=10&forward", b"")
+    cluster.succeed("PUT /key/long?ttl=60&forward", b"")
+    backup = change(backup_of(cluster))
+    cluster.wait(20)
+    cluster.clock_error = clock_error
+    warnings = cluster.succeed(f"POST /restore?forward{query}", backup).content[
+        "warnings"
+    ]
+    keys = cluster.succeed("GET /key?level=linearizable").content["keys"]
+    assert {it["key"]: it["ttl"] for it in keys} == pytest.approx(left, abs=1)
+    assert len(warnings) == (warning is not None)
+    assert all(it.startswith(f"left out {warning}") for it in warnings)
 
 
 def test_session_that_resembles_a_lock_is_restored(cluster):
@@ -118,106 +178,3 @@ def test_session_that_resembles_a_lock_is_restored(cluster):
     assert restore(cluster, backup).content["keys"] == 1
     session = cluster.succeed("GET /key/session?level=linearizable")
     assert session.content == {"session": HOLDER}
-
-
-@pytest.mark.parametrize("restarts", [False, True])
-@pytest.mark.parametrize("moment", ["appended", "applied", "repairing"])
-def test_new_leader_repairs_the_locks_before_any_write(cluster, moment, restarts):
-    cluster.boot()
-    cluster.elect("a")
-    backup = backup_of(cluster)
-    holders = {f"job{number}": HOLDER for number in range(2000)}
-    cluster.succeed("POST /key?ttl=600", holders, name="a")
-    leader = cluster.nodes["a"]
-    core = leader.server.consensus
-    propose = core.propose
-    repairs = []
-
-    def propose_only_some(payload):
-        if payload in leader.gateway.store.lock_repairs:
-            repairs.append(payload)
-            if moment != "repairing" or len(repairs) > 1:
-                raise TransferInProgress
-        return propose(payload)
-
-    core.propose = propose_only_some
-    cluster.begin("POST /restore", backup, name="a")
-    cluster.until(lambda: repairs, step=0.0002)
-    if moment != "appended":
-        cluster.wait(0.5)
-        assert cluster.nodes["b"].gateway.store.lock_repairs
-    cluster.kill("a")
-    if restarts:
-        for name in "bc":
-            cluster.succeed("POST /snapshot", name=name)
-        cluster.kill("bc")
-        cluster.start("bc")
-        cluster.until(lambda: all(map(cluster.is_listening, "bc")))
-
-    cluster.until(lambda: cluster.leader, step=0.0001)
-    successor = cluster.nodes[cluster.leader]
-    assert not successor.server.is_established_leader
-    outcomes = []
-    take = Transaction((Absent("job999"),), (Set((("job999", "another"),)),))
-    with cluster.program(cluster.leader).running():
-        successor.gateway.write(take).addBoth(outcomes.append)
-    cluster.wait(1)
-    assert not outcomes[0].result.succeeded
-    for name in "bc":
-        store = cluster.nodes[name].gateway.store
-        assert store.was_restored
-        assert len(store) == len(holders)
-
-
-def restored_beside(locks):
-    """Return a store that has restored an empty backup, with this many locks held."""
-    node = Restored()
-    pairs = tuple((f"job{number}", HOLDER) for number in range(locks))
-    node.apply(Timestamped(10_000, Set(pairs, ttl=5000)))
-    [chunk] = KeyValueStore().snapshot()
-    node.put("name", chunk)
-    node.apply(Timestamped(11_000, BackupChunk("name", 1, b"")))
-    return node
-
-
-def test_rebuilt_cluster_keeps_the_locks_of_its_first_backup():
-    """Their holders may still be running, and the new cluster has not heard of them."""
-    lost = KeyValueStore()
-    unnamed = HOLDER.removesuffix("someone")
-    pairs = ("job", unnamed), ("job0", HOLDER + " else")
-    lost.apply(1, encode_command(Timestamped(10_000, Set(pairs, ttl=5000))))
-    chunks = [*lost.snapshot(), b""]
-    node = Restored()
-    node.apply(Timestamped(10_000, Set((("job0", HOLDER),), ttl=5000)))
-
-    def restore_locks(name):
-        node.put(encode_restore_name(name, 0, ["lost"]), *chunks)
-        for repair in [*node.store.lock_repairs]:
-            node.apply(decode_command(repair))
-        records = node.store.records("", None)
-        return {key: versioned(record).value for key, record in records}
-
-    assert restore_locks("first") == {"job": unnamed, "job0": HOLDER}
-    assert node.store.left("job") == 5000
-    node.apply(Delete("job"))
-    assert restore_locks("second") == {"job0": HOLDER}
-
-
-def test_repairs_are_small_and_keep_the_deadlines():
-    node = restored_beside(20_000)
-    assert max(map(len, node.store.lock_repairs)) < 64 << 10
-    for index, repair in enumerate([*node.store.lock_repairs], node.index + 1):
-        assert node.store.apply_in_steps(index, repair) is None
-        node.store.apply(index, repair)
-    assert not node.store.lock_repairs
-    assert len(node.store) == 20_000
-    assert node.store.left("job7") == 4000
-
-
-@pytest.mark.parametrize("method", ["apply", "apply_in_steps"])
-def test_any_other_command_cancels_the_repairs(method):
-    """They would overwrite what an older leader has allowed since the restore."""
-    node = restored_beside(1)
-    assert node.store.lock_repairs
-    getattr(node.store, method)(node.index + 1, encode_command(Delete("other")))
-    assert not node.store.lock_repairs

@@ -10,7 +10,6 @@ from twisted.internet.defer import Deferred
 
 from hraftd.client import ChangedAt, Expire, HasValue, Refused, Set
 from hraftd.client.transport.waiters import sleep
-from hraftd.node.gateway.writes.version_gate import VersionGate
 from tests.client import LOST, RENEWED, A, FakeResponse, World, found
 from tests.client.real_world import RealWorld, leave, take
 
@@ -160,19 +159,6 @@ def test_predecessor_leaves_the_key_of_a_successor_that_has_paused() -> None:
     assert_stays(world, 2 * TTL)
     leave(world, old)
     assert world.get("k") is not None
-
-
-@pytest.mark.medium
-@pytest.mark.parametrize("ttl", [1, TTL, 60])
-def test_key_is_rewritten_while_a_member_may_lack_expire(ttl, monkeypatch) -> None:
-    monkeypatch.setattr(VersionGate, "allows", lambda _, version: version < 4)
-    world = RealWorld()
-    presence = register(world, ttl)
-    for _ in range(40):
-        world.pass_time(ttl / 20, step=ttl / 100)
-        assert world.get("k") is not None
-    leave(world, presence)
-    assert world.get("k") is None
 
 
 def restore_latest_backup(world: RealWorld) -> None:

@@ -17,6 +17,7 @@ OLD = {"a": "old", "b": "old"}
 CHANGED = {"a": "changed", "b": "old"}
 NEW = {"a": "new", "b": "new"}
 OLD_INDEX = 10
+UNKNOWN_INDEX = FakeResponse(410, {"error": "unknown", "code": "unknown_index"})
 
 
 class ReplacedNode:
@@ -41,12 +42,16 @@ class ReplacedNode:
         if request.method == "PUT":
             return done(index)
         if target.path == "/key":
-            after = dict(parse_qsl(target.query)).get("after", "")
+            query = dict(parse_qsl(target.query))
+            if query.get("cluster", cluster) != cluster:
+                return UNKNOWN_INDEX
+            after = query.get("after", "")
             key, *rest = (key for key in values if key > after)
             keys = [{"key": key, "value": values[key], "index": index}]
-            return FakeResponse(200, {"index": index, "keys": keys, "more": bool(rest)})
+            page = {"index": index, "keys": keys, "more": bool(rest)}
+            return FakeResponse(200, page | {"cluster": cluster} if rest else page)
         if request.headers.get("hraftd-cluster", cluster) != cluster:
-            return FakeResponse(410, {"error": "unknown", "code": "unknown_index"})
+            return UNKNOWN_INDEX
         head = HEAD[:-2] + f"Hraftd-Cluster: {cluster}\r\n\r\n".encode()
         if is_old and self.ends_old_stream:
             # The old cluster's last change is still on its way when the stream ends.

@@ -285,7 +285,7 @@ def test_free_slot_takes_one_listing_and_one_attempt_and_is_chosen_at_random():
 def test_attempts_keep_to_one_slot_since_a_lost_one_may_still_take_it():
     world = RealWorld()
     world.result_of(world.client.set("pool", f"{LIMIT_VALUE_PREFIX}(limit 5)"))
-    transact = world.other.transact = Mock(wraps=world.other.transact)
+    transact = world.other._transact_lock = Mock(wraps=world.other._transact_lock)
     transact.side_effect = DEFAULT, OutcomeUnknown("no response"), DEFAULT
     take(world, world.other.semaphore("pool", 1000, 60))
     _, lost, repeated = (call.args[0][0].key for call in transact.call_args_list)
@@ -294,7 +294,9 @@ def test_attempts_keep_to_one_slot_since_a_lost_one_may_still_take_it():
 
 def test_refusal_that_is_not_about_space_is_raised_at_once():
     world = RealWorld()
-    transact = world.other.transact = Mock(side_effect=Refused("wrong password", 401))
+    transact = world.other._transact_lock = Mock(
+        side_effect=Refused("wrong password", 401)
+    )
     with pytest.raises(Refused):
         take(world, world.other.semaphore("pool", 2, 60))
     assert transact.call_count == 1

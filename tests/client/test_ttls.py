@@ -6,8 +6,7 @@ from datetime import timedelta
 
 import pytest
 
-from hraftd.client import Expire, Refused, Set, VersionedValue
-from hraftd.node.gateway.writes.version_gate import VersionGate
+from hraftd.client import Expire, Set, VersionedValue
 from tests.client.real_world import RealWorld
 
 pytestmark = pytest.mark.usefixtures("both_transports")
@@ -45,13 +44,8 @@ def test_ttl_can_be_read_and_changed(world: RealWorld) -> None:
 
 
 @pytest.mark.medium
-@pytest.mark.parametrize("has_old_member", [False, True])
-def test_update_keeps_the_ttl(world: RealWorld, monkeypatch, has_old_member) -> None:
+def test_update_keeps_the_ttl(world: RealWorld) -> None:
     client, result = world.client, world.result_of
-    if has_old_member:
-        monkeypatch.setattr(VersionGate, "outdated_members", lambda *_: ["node1"])
-        with pytest.raises(Refused, match="upgrade or start node1"):
-            result(client.set("a", "1", keep_ttl=True))
     result(client.set("a", "1", ttl=100))
     result(client.set("b", "1"))
     world.clock.pump([0.1] * 100)

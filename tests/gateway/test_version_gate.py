@@ -11,14 +11,16 @@ from hraftd.node.gateway.backups.streaming import Backups
 from hraftd.node.gateway.forwarding import OnFollower
 from hraftd.node.gateway.gateway import Gateway
 from hraftd.node.gateway.writes.version_gate import VersionGate
+from hraftd.node.gateway.writes.version_upgrade import VersionUpgrade
 from hraftd.node.kv.commands import (
     BATCH_VERSION,
+    MARKS_VERSION,
     NEWEST_VERSION,
     BackupChunk,
     Delete,
     RequireVersion,
 )
-from hraftd.node.kv.results import BackupRejected
+from hraftd.node.kv.staged_backup import CANCEL
 from hraftd.node.kv.store import KeyValueStore
 from hraftd.peers.hello import WIRE_VERSION
 from hraftd.server.requests.error_codes import ErrorCode
@@ -165,30 +167,54 @@ class GateTests(GatedCluster):
 
         return self.group.settled(Deferred.fromCoroutine(begin()))
 
-    def test_new_backup_format_is_refused_while_a_member_runs_an_old_version(
-        self,
-    ) -> None:
-        """Old members would reject its chunks while the others accepted them."""
-        self.seen["a"]["c"] = 3
+    def test_restore_is_refused_while_a_member_runs_an_old_version(self) -> None:
+        self.seen["a"].update(b=MARKS_VERSION, c=MARKS_VERSION - 1)
         refusal = self.failureResultOf(self.begin_restore(), Refusal).value
         assert (refusal.status, refusal.code, refusal.message) == (
             503,
             ErrorCode.MEMBER_OUTDATED,
             "this request requires every member to support wire protocol version "
-            "4; upgrade or start c",
+            "8; upgrade or start c",
         )
-        self.seen["a"]["c"] = 4
+        self.seen["a"]["c"] = MARKS_VERSION
         self.successResultOf(self.begin_restore())
-        assert self.required() == [4, 4, 4]
+        assert self.required() == [MARKS_VERSION] * 3
 
-    def test_backup_in_the_new_format_is_rejected_if_an_outdated_leader_proposes_it(
-        self,
-    ) -> None:
-        """An old leader has no gate, so the chunk is logged and all nodes reject it."""
-        before = list(self.group.stores["b"].snapshot())
-        piece = BackupChunk("name", 0, self.new_backup())
-        applied = self.group.settled(self.requests["a"].write(piece))
-        assert isinstance(self.successResultOf(applied).result, BackupRejected)
-        assert self.required() == [1, 1, 1]
-        after = list(self.group.stores["b"].snapshot())
-        assert [len(piece) for piece in after] == [len(piece) for piece in before]
+    def test_leader_lets_an_older_node_cancel_a_restore_but_not_send_one(self) -> None:
+        def send(chunk: bytes) -> Deferred:
+            command = BackupChunk("name", 0, chunk)
+            return self.group.settled(self.requests["a"].write(command))
+
+        refusal = self.failureResultOf(send(self.new_backup()), Refusal).value
+        assert refusal.code is ErrorCode.MEMBER_OUTDATED
+        self.successResultOf(send(CANCEL))
+
+    def test_version_rises_once_when_the_last_member_has_the_newest(self) -> None:
+        upgrade = VersionUpgrade(self.a, self.group.stores["a"], self.gates["a"])
+
+        def entries_after_polls() -> int:
+            before = self.a.consensus.log.last_index
+            for _ in range(3):
+                upgrade.poll()
+                upgrade.poll()
+                self.group.ticks(8)
+            return self.a.consensus.log.last_index - before
+
+        for version in None, NEWEST_VERSION - 1:
+            self.seen["a"].update(b=NEWEST_VERSION, c=version)
+            assert entries_after_polls() == 0
+        self.seen["a"]["c"] = NEWEST_VERSION
+        assert entries_after_polls() == 1
+        assert self.required() == [NEWEST_VERSION] * 3
+
+    def test_follower_uses_a_version_only_once_no_leader_can_refuse_it(self) -> None:
+        self.seen["b"].update(a=NEWEST_VERSION, c=NEWEST_VERSION)
+        gate = self.gates["b"]
+        self.group.ticks(8)
+        assert gate.allows(NEWEST_VERSION)
+        assert not gate.is_in_use(NEWEST_VERSION)
+        # A new member has yet to receive the entry that raised the version.
+        self.patch(type(self.group.servers["b"].health), "has_caught_up", False)
+        assert gate.is_in_use(NEWEST_VERSION)
+        self.seen["b"]["c"] = NEWEST_VERSION - 1
+        assert not gate.is_in_use(NEWEST_VERSION)

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
     from pathlib import Path
 
-    from tests.tools.nodes import NodeProcess
+    from tests.tools.nodes import NodeProcess, ProcessCluster
 
 #: The commits of released versions.
 RELEASED = {
@@ -136,6 +136,21 @@ def roll_back(node: NodeProcess, released: Path) -> None:
     node.prefix = sys.executable, str(released)
     node.start()
     until(lambda: node.ask("GET", "/readyz").status == 200, f"{node.id} is ready")
+
+
+def start_upgraded(
+    processes: ProcessCluster, released: Path, options: Sequence[str] = ()
+) -> NodeProcess:
+    """Return a lone voter that can roll back, since an older member is down."""
+    older = sys.executable, str(released)
+    node = processes.start("node0", prefix=older, options=options)
+    other = processes.start(
+        "older", join=[node.http], prefix=older, options=["--nonvoter"]
+    )
+    until(lambda: len(node.status()["members"]) == 2, "the older node is a member")
+    other.kill()
+    upgrade(node)
+    return node
 
 
 def transfer_leadership_to(node: NodeProcess, nodes: Sequence[NodeProcess]) -> None:

@@ -24,7 +24,6 @@ from tests.integration.etcd_command import (
 from tests.tools.processes import until
 
 from .programs import attempt, eventually, needs
-from .releases import PREVIOUS, RELEASED, unpack
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -58,9 +57,7 @@ def writing(cluster: EtcdCommandCluster) -> Iterator[list[str]]:
 
 
 @needs("etcdctl", "etcd")
-def test_cluster_grows_replaces_a_member_and_is_rolled_back(
-    cluster: EtcdCommandCluster, tmp_path_factory: pytest.TempPathFactory
-) -> None:
+def test_cluster_grows_and_replaces_a_member(cluster: EtcdCommandCluster) -> None:
     operator = Operator(cluster)
     nodes = operator.nodes
     until_logged(READY, nodes["a"])
@@ -99,19 +96,9 @@ def test_cluster_grows_replaces_a_member_and_is_rolled_back(
         written = len(keys)
         until(lambda: len(keys) > written + 10, "more writes")
 
-        previous = unpack(PREVIOUS, RELEASED[PREVIOUS], tmp_path_factory).parent
-        for node in nodes.values():
-            node.process.terminate()
-            node.ended()
-            node.log_file.unlink()
-            node.environment = {"PYTHONPATH": str(previous)}
-            node.launch()
-            until_logged(READY, node)
-
     everything = json.dumps({"key": b64("key"), "range_end": b64("kez")})
     for name in nodes:
         port = cluster.client[name]
-        assert json.loads(ask(port, None, "/status")[1])["version"] == PREVIOUS
         assert operator.ids(name).keys() == ids.keys()
         stored = json.loads(ask(port, None, "/v3/kv/range", everything)[1])["kvs"]
         assert set(keys) <= {it["key"] for it in stored}

@@ -106,12 +106,13 @@ def test_every_put_keeps_its_revision_through_an_upgrade_and_a_rollback(
         try:
             restart(first, current)
             restart(second, current)
-            restart(last, current)
             until(lambda: entries_saved(nodes) > 0, "puts share entries")
             # This node goes back with a snapshot, whatever the others have.
             assert first.ask("POST", "/snapshot").status == 200
+            restart(first, old)
+            restart(second, old)
             for node in nodes:
-                restart(node, old)
+                restart(node, current)
         finally:
             done.set()
             for load in loads:

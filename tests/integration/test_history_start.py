@@ -37,7 +37,7 @@ def attempt(node: NodeProcess, key: str, since: int) -> int:
     return until(decided, f"{node.id} decides on {key}")
 
 
-@pytest.mark.parametrize("importers", ["", "ab"])
+@pytest.mark.parametrize("importers", ["b", "ab"])
 @pytest.mark.parametrize("bump", [0, 10**9])
 def test_import_survives_a_rollback_and_an_upgrade(
     processes: ProcessCluster, released: Path, importers: str, bump: int

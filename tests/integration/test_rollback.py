@@ -25,7 +25,9 @@ from tests.integration.lifecycle import members_file, recover
 from tests.integration.programs import Etcdctl, background, needs
 from tests.integration.releases import (
     PREVIOUS,
+    start_upgraded,
     transfer_leadership_to,
+    upgrade,
 )
 from tests.integration.secure import run, status_of
 from tests.replicated.clusters import until_voters
@@ -127,8 +129,7 @@ class MixedReleaseCluster:
         leader.request("append", stage)
         path, body = "/call/append", {"tag": f"remote {stage}"}
         until(lambda: leader.ask("POST", path, body).status == 200, "the call runs")
-        # 1.4.0 drops zones until all members have announced their versions.
-        until(lambda: leader.request("add_moment", "Europe/Berlin"), "it is zoned")
+        assert leader.request("add_moment", "Europe/Berlin")
         for member in self.members:
             assert self._status_with_certificate(member, "/key?prefix=app/") == 200
             assert self._status_with_certificate(member, "/key") == 403
@@ -204,24 +205,28 @@ def test_rollback_in_place_keeps_everything(
     processes: ProcessCluster, released: Path, secure_directory: Path, tmp_path: Path
 ) -> None:
     """
-    Nothing prepares for the rollback: the members are killed one by one. The first
-    comes back to a snapshot that this version took, and the others to its log.
+    Nothing prepares for the rollback: the two upgraded members are killed in turn. The
+    first comes back to a snapshot that this version took, and the other to its log.
     """
     cluster = MixedReleaseCluster(processes, released, secure_directory, tmp_path)
-    first, _, last = members = [cluster.add(name, is_old=True) for name in "abc"]
+    members = [cluster.add(name, is_old=True) for name in "abc"]
+    first, last, _ = members
     until_voters(members)
     cluster.use_everything("old")
-    cluster.restart(*members, is_old=False)
-    until_compared(members)
+    with cluster.client() as client:
+        backup = BytesIO()
+        client.backup(backup.write)
+        client.restore(BytesIO(backup.getvalue()).read, bump_index=BUMP)
+    cluster.restart(first, last, is_old=False)
+    transfer_leadership_to(first, members)
+    until_compared([first, last])
 
     cluster.use_everything("new")
     first.request("shelve", RECORDS)
     until_checkpointed(members)
     backup, saved = BytesIO(), contents(first)
     with cluster.client() as client:
-        client.backup(backup.write)
-        client.set("undone", "by the restore")
-        client.restore(BytesIO(backup.getvalue()).read, bump_index=BUMP)
+        client.backup(backup.write, endpoint=first.http)
         visitor = cluster.add("d", is_old=False)
         until_voters(cluster.members)
         until_compared([visitor])
@@ -229,21 +234,21 @@ def test_rollback_in_place_keeps_everything(
         visitor.kill()
         client.remove(visitor.id)
     until_voters(members)
-    cluster.use_everything("restored")
+    cluster.use_everything("later")
     expected = contents(first)
     take_snapshots([first])
     assert expected["shelf"]
-    assert len(expected["leases"]) == len(("old", "new", "restored"))
+    assert len(expected["leases"]) == len(("old", "new", "later"))
 
-    for member in members:
-        cluster.restart(member, is_old=True)
-        assert contents(member) == expected
-        if member is first:
-            # The old version also applies what this version sends as the leader.
-            transfer_leadership_to(last, members)
-            cluster.use_everything("mixed")
-            expected = contents(last)
-            assert contents(first) == expected
+    cluster.restart(first, is_old=True)
+    assert contents(first) == expected
+    # The old version also applies what this version sends as the leader.
+    transfer_leadership_to(last, members)
+    cluster.use_everything("mixed")
+    expected = contents(last)
+    assert contents(first) == expected
+    cluster.restart(last, is_old=True)
+    assert contents(last) == expected
 
     cluster.use_everything("rolled-back")
     with cluster.client() as client:
@@ -259,7 +264,7 @@ def test_previous_release_starts_from_a_recovery_by_this_version(
     processes: ProcessCluster, released: Path, tmp_path: Path
 ) -> None:
     """The recovery has a bump, and one member is first recovered with a wrong file."""
-    source, other = nodes = processes.cluster(2)
+    source, other = nodes = processes.cluster(2, prefix=(sys.executable, str(released)))
     write(nodes, kept="1")
     until_caught_up(nodes)
     for node in nodes:
@@ -272,7 +277,6 @@ def test_previous_release_starts_from_a_recovery_by_this_version(
         done = recover(node, members_file(tmp_path, listed), *options, typed="yes\n")
         assert done.returncode == 0, done.stderr
     for node in reversed(nodes):
-        node.prefix = sys.executable, str(released)
         node.launch()
     until_voters(nodes)
     assert write(nodes, later="2").content["index"] > BUMP
@@ -286,7 +290,7 @@ def test_previous_release_starts_from_a_recovery_by_this_version(
 def test_semaphore_and_present_key_are_kept_through_a_rollback(
     processes: ProcessCluster, released: Path
 ) -> None:
-    node = processes.start("node0")
+    node = start_upgraded(processes, released)
     with (
         Client(node.http, timeout=DEADLINE) as client,
         client.present("workers/a", "here", ttl=3600),
@@ -314,8 +318,7 @@ def test_previous_release_verifies_the_files_and_resumes_an_etcd_watch(
     processes: ProcessCluster, released: Path
 ) -> None:
     """Only the snapshot's record of deletions shows that the watch missed nothing."""
-    node = processes.start("node0", options=["--snapshot-trailing", "1"])
-    until_voters([node])
+    node = start_upgraded(processes, released, ["--snapshot-trailing", "1"])
     start = call(node, "kv/put", {"key": "gone"})["header"]["revision"]
     call(node, "kv/deleterange", {"key": "gone"})
     write([node], later="1")
@@ -343,7 +346,7 @@ def test_previous_release_keeps_etcds_users_and_their_tokens(
     """One node comes back to a snapshot, and the others to their logs."""
     with ExitStack() as stack:
         cluster = EtcdCluster(tmp_path, stack)
-        nodes = Members(cluster)
+        nodes = Members(cluster, PYTHONPATH=str(released.parent))
         nodes.enable("app", "app/")
         token = log_in(nodes.port, "app")
         assert send(nodes.port, "/snapshot", {}, nodes.root)[0] == 200
@@ -368,8 +371,11 @@ def test_cluster_that_has_only_used_grpc_rolls_back(
     processes: ProcessCluster, released: Path, tmp_path: Path
 ) -> None:
     """The previous release replays all that etcdctl wrote, and then carries on."""
-    nodes = processes.cluster(3)
-    etcdctl = Etcdctl(nodes)
+    nodes = processes.cluster(3, prefix=(sys.executable, str(released)))
+    for node in nodes[:2]:
+        upgrade(node)
+    transfer_leadership_to(nodes[0], nodes)
+    etcdctl = Etcdctl(nodes[:2])
     first = etcdctl.put("a", "1")
     assert etcdctl.run("put", "a", "2", "--prev-kv") == ["OK", "a", "1"]
     txn = 'value("a") = "2"\n\nput b 3 --prev-kv\nput gone 4\n\n\n'

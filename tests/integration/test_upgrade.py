@@ -184,7 +184,13 @@ def test_rolling_upgrade_and_rollback_under_load_lose_no_writes(
         writes.write("old-leads-new")
         counters.until_batched()
         writes.change("new-leads-old", "old-leads-new")
-        upgrade(last, VOTES_MOVE)
+        for node, leader in (first, second), (second, first):
+            roll_back(node, released)
+            transfer_leadership_to(leader, nodes)
+            clients.wait_for_more(50, 60)
+        writes.write("rolled-back")
+        for node in nodes:
+            upgrade(node, () if node is not last else VOTES_MOVE)
         counters.until_batched()
         writes.write("new")
         until_compared(nodes)
@@ -194,13 +200,6 @@ def test_rolling_upgrade_and_rollback_under_load_lose_no_writes(
         first.start()
         until(first.is_voter, "the old node has a vote again")
         nodes = [*nodes, newcomer]
-        for node, leader in (first, first), (second, last), (last, second):
-            roll_back(node, released)
-            until(leader.is_voter, f"{leader.id} has a vote")
-            transfer_leadership_to(leader, nodes)
-            clients.wait_for_more(50, 60)
-        roll_back(newcomer, released)
-        writes.write("rolled-back")
     judge(clients, nodes)
     writes.check()
     assert clients.longest_gap() < ONE_ELECTION
@@ -297,13 +296,17 @@ def test_released_nodes_can_join_and_return_once_the_log_contains_a_batch(
 ) -> None:
     """One joins from this version's snapshot, and one reopens this version's files."""
     old_version = [sys.executable, str(released)]
-    nodes = processes.cluster(3, options=("--snapshot-trailing", "1"))
+    options = "--snapshot-trailing", "1"
+    leader, returning, _ = nodes = processes.cluster(
+        3, options=options, prefix=old_version
+    )
+    upgrade(leader)
+    upgrade(returning)
+    transfer_leadership_to(leader, nodes)
     with Counters(nodes) as counters:
         counters.until_batched()
     until_caught_up(nodes)
     take_snapshots(nodes)
-    leader = leader_among(nodes)
-    returning = next(node for node in nodes if node is not leader)
     returning.kill()
     returning.prefix = old_version
     returning.start()
@@ -344,7 +347,7 @@ def test_upgrade_and_rollback_of_a_replicated_class_run_each_call_once(
             traffic.add(member, callers=1)
         traffic.wait_for_more(members)
         first, second, last = members
-        for upgraded, leader in ((first, first), (second, last), (last, second)):
+        for upgraded, leader in ((first, first), (second, last)):
             take_snapshots([upgraded])
             upgraded.kill()
             upgraded.environment = {}
@@ -355,10 +358,11 @@ def test_upgrade_and_rollback_of_a_replicated_class_run_each_call_once(
             until_checkpointed(members)
         first.request("shelve", MANY)
         until_checkpointed(members)
-        for member in members:
+        rollback = [(member, old_version) for member in (first, second)]
+        for member, environment in (*rollback, *((it, {}) for it in members)):
             take_snapshots([member])
             member.kill()
-            member.environment = old_version
+            member.environment = environment
             member.launch()
             traffic.wait_for_more(members)
     traffic.verify(members)
@@ -383,26 +387,63 @@ def test_upgraded_node_serves_requests_when_restarted_with_an_outdated_leader(
     assert all(statuses == {200} for statuses in answers.values()), answers
 
 
-def test_bump_of_a_restore_is_carried_out_by_either_version(
+def test_restore_is_refused_until_the_last_upgrade_marks_the_held_locks(
     processes: ProcessCluster, released: Path
 ) -> None:
-    """The backup is sent to an old leader, and then to its upgraded follower."""
-    old = processes.start("old", prefix=[sys.executable, str(released)])
-    new = processes.start("new", join=[old.http], options=["--nonvoter"])
-    write([old, new], key="saved")
-    backup = old.ask("GET", "/backup").body
-    write([old, new], key="changed")
-    bump = 9 * 10**13
-    with Client(old.http) as client:
-        lower = bump // 2
-        assert client.restore(BytesIO(backup).read, bump_index=lower).index > lower
-    write([old, new], key="changed")
-    assert old.get("key") == "changed"
-    new.learns("key", "changed")
-    with Client(new.http) as client:
-        assert client.restore(BytesIO(backup).read, bump_index=bump).index > bump
-    assert write([old, new], later="write").content["index"] > bump
-    old.learns("key", "saved")
+    nodes = processes.cluster(3, prefix=[sys.executable, str(released)])
+    new, *older = nodes
+    write(nodes, key="saved")
+    backup = BytesIO(new.ask("GET", "/backup?level=linearizable").body)
+    write(nodes, key="changed")
+    upgrade(new)
+
+    def marks() -> dict[str, str | None]:
+        return {it.key: it.ephemeral for it in client.items("live/")}
+
+    with (
+        Client([node.http for node in nodes], timeout=DEADLINE) as client,
+        client.lock("live/lock", 15) as lock,
+        client.present("live/server", "here", 15),
+    ):
+        for leader, receiver in (older[0], new), (new, new), (new, older[0]):
+            transfer_leadership_to(leader, nodes)
+            refusal = receiver.ask("POST", "/restore?forward", backup.getvalue())
+            assert refusal.content["code"] == "member_outdated"
+        assert marks() == {"live/lock": None, "live/server": None}
+        for node in older:
+            upgrade(node)
+        marked = {"live/lock": "lock", "live/server": "presence"}
+        until(lambda: marks() == marked, "the renewals mark the keys")
+        client.restore(backup.read)
+        assert marks() == marked
+        assert client.transact([lock.condition], [Get("key")])
+        assert client.value("key") == "saved"
+
+
+@pytest.mark.parametrize("has_snapshot", [False, True])
+def test_previous_release_refuses_an_upgraded_cluster_and_harms_nothing(
+    processes: ProcessCluster, released: Path, has_snapshot: bool
+) -> None:
+    older = sys.executable, str(released)
+    node = processes.start("node0", prefix=older)
+    write([node], before="1")
+    upgrade(node)
+    write([node], after="2")
+    joining = processes.prepare("old", join=[node.http], prefix=older)
+    joining.launch()
+    until(lambda: "requires wire version 8" in joining.log, "the join is refused")
+    joining.kill()
+    if has_snapshot:
+        take_snapshots([node])
+    node.stop()
+    node.prefix = older
+    node.launch()
+    assert node.ended() == 1
+    assert "wire version 8" in node.log
+    node.prefix = ()
+    node.start()
+    write([node], later="3")
+    assert [node.get(key) for key in ("before", "after", "later")] == [*"123"]
 
 
 #: Takes a lock a given number of times, or until the key "stop" is set. Fails if

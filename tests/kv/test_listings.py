@@ -9,10 +9,18 @@ from hraftd.common.steps import run_to_completion
 from hraftd.common.tuning import Tuning
 from hraftd.node.kv import earlier_records
 from hraftd.node.kv.codec import encode_command
-from hraftd.node.kv.commands import Delete, DeletePrefix, Set, Timestamped, Transaction
+from hraftd.node.kv.commands import (
+    Delete,
+    DeletePrefix,
+    MarkedTransaction,
+    Set,
+    Timestamped,
+    Transaction,
+)
 from hraftd.node.kv.etcd.commands import EtcdCommand
 from hraftd.node.kv.etcd.requests import DeleteRange, Grant, Put, Revoke
 from hraftd.node.kv.listings import Listings
+from hraftd.node.kv.records import Mark
 from hraftd.node.kv.store import KeyValueStore
 from hraftd.node.kv.undo import Forgotten
 
@@ -80,6 +88,7 @@ def random_command(rng):
             random_write(rng),
             random_write(rng),
             Transaction((), operations, ()),
+            MarkedTransaction((), operations, (), rng.choice([*Mark])),
             DeletePrefix(rng.choice(["a/", "b/0", "c/11"])),
             EtcdCommand.of(rng.choice(etcd)),
             None,

@@ -488,14 +488,14 @@ MUTANTS = (
     Mutant(
         "a write changes a key that an earlier one of its batch reads",
         _BATCHES,
-        "            and self.read.isdisjoint(changed)\n",
+        "self.read.isdisjoint(changed) and ",
         "",
         "hraftd",
     ),
     Mutant(
         "a write reads a key that an earlier one of its batch changes",
         _BATCHES,
-        "            and self.changed.isdisjoint(read)\n",
+        " and self.changed.isdisjoint(read)",
         "",
         "hraftd",
     ),

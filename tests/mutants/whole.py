@@ -243,12 +243,8 @@ WHOLE_MUTANTS = (
     _bug(
         "a write joins a batch that reads the key it changes",
         "node.gateway.writes.batches",
-        "        return (\n"
-        "            self._is_allowed\n"
-        "            and self.read.isdisjoint(changed)\n"
-        "            and self.changed.isdisjoint(read)\n"
-        "        )\n",
-        "        return self._is_allowed and self.changed.isdisjoint(read)\n",
+        "self.read.isdisjoint(changed) and ",
+        "",
     ),
     _bug(
         "a restore forgets that its last chunk had an unknown outcome",
@@ -321,24 +317,24 @@ WHOLE_MUTANTS = (
     ),
     _bug(
         "a restore takes locks from their holders",
-        "node.kv.locks",
-        'dict.fromkeys(former, b"") | held',
-        'dict.fromkeys(former, b"")',
+        "node.kv.restoring",
+        "_marked(live), partial(",
+        "(), partial(",
         only="restore",
     ),
     _bug(
-        "a restore brings back the waiters of its backup",
-        "node.kv.locks",
-        "former = {} if is_foreign else",
-        "former = {} if True else",
+        "a restore brings back the locks of its backup",
+        "node.kv.restoring",
+        "_marked(restored), drop",
+        "(), drop",
         only="restore",
     ),
     _bug(
-        "a rebuilt cluster drops the waiters of its backup",
-        "node.kv.locks",
-        "former = {} if is_foreign else",
-        "former = {} if False else",
-        only="replace cluster",
+        "a renewal removes the mark of its lock",
+        "client.keys",
+        '"/txn", body).ephemeral("lock")',
+        '"/txn", body)',
+        only="restore",
     ),
     _bug(
         "a semaphore has one slot too many",

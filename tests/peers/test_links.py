@@ -501,7 +501,10 @@ class ReconnectTests(LinksTestCase):
             (answer_box(), "sent an invalid response"),
             (answer_box(**GOOD_HELLO | {"version": b"x"}), "sent an invalid response"),
             (answer_box(**GOOD_HELLO | {"server": b"n3"}), "is n3, not n2"),
-            (answer_box(**GOOD_HELLO | {"version": b"9", "oldest": b"8"}), "n1 speaks"),
+            (
+                answer_box(**GOOD_HELLO | {"version": b"99", "oldest": b"98"}),
+                "n1 speaks",
+            ),
             (welcome + welcome, "responded to an unknown request"),
             ({amp.ANSWER: b"2"}, "responded to an unknown request"),
             ({amp.ERROR: b"1"}, "AMP box that is not a response"),

@@ -55,8 +55,9 @@ NOT_TUNED = {
         node.kv.growth._LINE_END
         node.kv.idempotency._INDEX
         node.kv.idempotency._RESULT
-        node.kv.locks._HOLDER_BYTES
         node.kv.records.INDEX_BYTES
+        node.kv.records._INDEX_BITS
+        node.kv.records._INDEX_MASK
         node.kv.snapshot.ITEM_HEADER_BYTES
         node.kv.ttl._DEADLINE
         node.kv.ttl._DIGITS
@@ -108,9 +109,6 @@ NOT_TUNED = {
         node.kv.records._SPARE_KEYS
         node.kv.records._TABLE_BYTES_PER_KEY
         server.monitoring.slowness.SLOW_SYNCS
-    """,
-    "part of commands that every node must work out alike": """
-        node.kv.locks._REPAIR_BYTES
     """,
     "the length of a table that just drops its oldest item": """
         node.gateway.backups.origin._MAX_ORIGINS

@@ -46,6 +46,11 @@ def change(directory, value_seed, class_seed):
 
 
 def main(directory, value_seed, *class_seeds):
+    if value_seed == "new":
+        # As if another member still ran the previous release, which allows a rollback.
+        from hraftd.node.gateway.writes.version_upgrade import VersionUpgrade
+
+        VersionUpgrade.poll = lambda _: None
     with ThreadPoolExecutor(3) as pool:
         objects = pool.map(partial(change, directory, value_seed), class_seeds)
         before, after = zip(*objects, strict=True)

@@ -160,14 +160,10 @@ def test_withdrawn_log_is_best_unless_another_provably_continues_it() -> None:
     assert best_of({"ours": ours, "later": unrecorded}) == "ours"
 
 
-def test_summary_is_read_from_the_status_of_any_release() -> None:
+def test_summary_is_read_from_the_status() -> None:
     ours = summary_of(OURS, is_withdrawn=True, is_voter=True)
     assert NodeStatus.parse({"log": msgspec.to_builtins(ours)}).log == ours
     assert NodeStatus.parse({}).log.is_opaque
-    for index in (3, 4, 5):
-        theirs = NodeStatus.parse({"last_log_index": index}).log
-        assert ours.is_behind(theirs) == (index > len(OURS))
-        assert theirs.is_behind(ours) == (index < len(OURS))
 
 
 def test_summary_describes_only_entries_that_the_log_has() -> None:

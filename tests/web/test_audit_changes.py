@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 from twisted.internet.task import Clock
 
+from hraftd.node.kv.commands import MARKS_VERSION, RequireVersion
 from hraftd.node.kv.store import KeyValueStore
 from hraftd.node.logs.log_writer import MAX_LENGTH
 from hraftd.node.web.access.audit import AuditLog
@@ -162,6 +163,7 @@ WAITER = "lock/waiting/0123456789abcdef-1"
         ({"if": HELD, "then": [RENEW], "else": [{"get": "lock"}]}, []),
         ({"then": [{"expire": "lock", "ttl": 60}]}, []),
         ({"then": [{"set": WAITER, "value": "me", "ttl": 60}]}, []),
+        ({"then": [RENEW]}, ["lock"]),
         ({"then": [{"set": WAITER, "value": "you", "ttl": 60}]}, [WAITER]),
         ({"if": HELD, "then": [RENEW | {"value": "you"}]}, ["lock"]),
         ({"if": HELD, "then": [RENEW | {"ttl": 1}]}, ["lock"]),
@@ -185,8 +187,11 @@ def test_only_true_renewals_are_omitted(
     body: dict, expected: list[str], header: str
 ) -> None:
     node = Audited()
+    node.node.gateway.write(RequireVersion(MARKS_VERSION))
     post(node, "/key", {"a": "me"})
-    post(node, "/key?ttl=60", {"lock": "me", WAITER: "me"})
+    post(node, "/key?ttl=60", {"lock": "me"})
+    waiting = {"then": [{"set": WAITER, "value": "me", "ttl": 60}]}
+    post(node, "/txn", waiting, "Hraftd-Ephemeral: lock")
     lines = post(node, "/txn", body, header)
     assert named(lines) == expected
     assert bool(lines) == bool(expected)

@@ -279,6 +279,7 @@ async def restore(client: Client, options: Namespace, screen: Screen) -> int:
                 lambda max_bytes: track(file.read(max_bytes)),
                 bump_index=options.bump_index,
                 allow_other_cluster=options.allow_other_cluster,
+                resume_ttls=options.resume_ttls,
             )
     for warning in restored.warnings:
         screen.error(f"hraftd restore: warning: {warning}")

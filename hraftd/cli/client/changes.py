@@ -4,9 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from attrs import asdict
-
 from hraftd.cli.exit_codes import DONE
+from hraftd.cli.output import json_fields
 from hraftd.client import Compacted
 from hraftd.common.prefixes import complete_prefix
 
@@ -45,7 +44,7 @@ class Selection:
 
 def _print(event: Event, options: Namespace, screen: Screen) -> None:
     if options.json:
-        fields = asdict(event)
+        fields = json_fields(event)
         screen.json({"event": fields.pop("kind"), **fields})
     else:
         value = "" if event.value is None else f" = {event.value}"

@@ -10,7 +10,7 @@ from attrs import asdict
 from twisted.internet.task import deferLater
 
 from hraftd.cli.exit_codes import CONDITION_FAILED, DONE, FAILED, USAGE, CommandError
-from hraftd.cli.output import count_keys
+from hraftd.cli.output import count_keys, json_fields
 from hraftd.client import Unavailable
 from hraftd.client.methods.deletion import CoversNeighbours
 from hraftd.common.printable import printable
@@ -215,7 +215,7 @@ async def list_keys(client: Client, options: Namespace, screen: Screen) -> int:
     while True:
         page = await reader.read(after, left)
         if options.json:
-            screen.json(*map(asdict, page.items))
+            screen.json(*map(json_fields, page.items))
         elif options.null:
             screen.exact("".join(f"{item.key}\0" for item in page.items))
         elif options.keys:

@@ -17,7 +17,6 @@ from hraftd.cli.config_files.tree import InvalidFile, quoted
 from hraftd.client import Absent, ChangedAt, Delete, Set
 from hraftd.client.transactions import as_body
 from hraftd.node.gateway.limits import Limits
-from hraftd.node.kv.locks import looks_like_lock
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -61,6 +60,8 @@ class Plan:
     unchanged: int
     conditions: list[Condition]
     operations: list[Operation]
+    #: The keys with a TTL that pruning keeps, although the files lack them.
+    overrides: list[str]
 
     @property
     def deleted(self) -> int:
@@ -84,12 +85,15 @@ async def make_plan(
     :param prune_prefix: if given, the settings with this prefix are deleted, unless
         they are in ``values`` or excluded.
     :raises InvalidFile: if the changes do not fit into a transaction, or would replace
-        a lock.
+        an ephemeral key.
     """
+    overrides: list[str] = []
     if prune_prefix is None:
         stored = await read_keys(client, values)
     else:
-        stored = await _read_prefix(client, prune_prefix, values, is_excluded)
+        stored, overrides = await _read_prefix(
+            client, prune_prefix, values, is_excluded
+        )
     changes = []
     unchanged = []
     for key in sorted(values.keys() | stored.keys()):
@@ -97,10 +101,8 @@ async def make_plan(
         new = values.get(key)
         if old is not None and old.value == new and old.ttl is None:
             unchanged.append(ChangedAt(key, old.index))
-        elif (
-            old is not None and old.ttl is not None and looks_like_lock(key, old.value)
-        ):
-            raise InvalidFile(f"{quoted(key)} is in use as a lock")
+        elif old is not None and old.ephemeral is not None:
+            raise InvalidFile(f"{quoted(key)} is in use as a {old.ephemeral}")
         else:
             changes.append(Change(key, old, new))
     operations = [_operation(change) for change in changes]
@@ -109,7 +111,7 @@ async def make_plan(
     choices: list[list[Condition]] = [[*guards, *unchanged], guards, []]
     for conditions in choices:
         if _fits(conditions, operations):
-            return Plan(changes, len(unchanged), conditions, operations)
+            return Plan(changes, len(unchanged), conditions, operations, overrides)
     raise TooManyChanges
 
 
@@ -118,19 +120,22 @@ async def _read_prefix(
     prefix: str,
     values: Mapping[str, str],
     is_excluded: Callable[[str], bool],
-) -> dict[str, Item]:
+) -> tuple[dict[str, Item], list[str]]:
     """
-    List the keys under a prefix that are imported, or that may be pruned.
+    List the keys under a prefix that are imported or may be pruned, and the overrides.
 
     :raises TooManyChanges: as soon as there are too many to prune in one transaction.
     """
     stored = {}
+    overrides = []
     async for item in client.items(prefix, level="linearizable"):
         if item.key in values or (is_setting(item) and not is_excluded(item.key)):
             stored[item.key] = item
+        elif item.ephemeral is None and not is_excluded(item.key):
+            overrides.append(item.key)
         if len(stored) - len(values) > _LIMITS.max_operations:
             raise TooManyChanges
-    return stored
+    return stored, overrides
 
 
 def _guard(change: Change) -> Condition:

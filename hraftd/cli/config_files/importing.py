@@ -78,7 +78,7 @@ async def import_keys(client: Client, options: Namespace, screen: Screen) -> int
         report.print_diff(plan, screen)
     else:
         report.print_keys(plan, "dry run", screen)
-    return DIFFERENT if options.check and plan.changes else DONE
+    return DIFFERENT if options.check and (plan.changes or plan.overrides) else DONE
 
 
 async def _apply(

@@ -12,7 +12,7 @@ from hraftd.cli.config_files.reading import location, read_settings
 from hraftd.cli.config_files.tree import quoted
 from hraftd.cli.exit_codes import FAILED, USAGE, CommandError
 from hraftd.cli.output import count_keys
-from hraftd.cli.prefixes import complete_prefix
+from hraftd.common.prefixes import complete_prefix
 
 if TYPE_CHECKING:
     from argparse import Namespace

@@ -14,18 +14,23 @@ if TYPE_CHECKING:
 
 
 def print_json(plan: Plan, index: int | None, screen: Screen) -> None:
-    screen.json({"index": index, **_keys_by_kind(plan)})
+    screen.json({"index": index, **_keys_by_kind(plan), "overrides": plan.overrides})
 
 
 def print_keys(plan: Plan, outcome: str, screen: Screen) -> None:
     """Print the changed keys, but not their values, which may be secrets."""
     screen.lines(f"{it.kind:<7} {it.key}{_ttl_note(it)}" for it in plan.changes)
-    screen.line(f"{outcome}: {_counts(plan)}")
+    _print_summary(plan, outcome, screen)
 
 
 def print_diff(plan: Plan, screen: Screen) -> None:
     screen.lines(line for change in plan.changes for line in _diff(change))
-    screen.line(f"dry run: {_counts(plan)}")
+    _print_summary(plan, "dry run", screen)
+
+
+def _print_summary(plan: Plan, outcome: str, screen: Screen) -> None:
+    screen.lines(f"kept    {key} (an override with a TTL)" for key in plan.overrides)
+    screen.line(f"{outcome}: {_counts(plan)}")
 
 
 def _ttl_note(change: Change) -> str:
@@ -41,7 +46,10 @@ def _keys_by_kind(plan: Plan) -> dict[str, list[str]]:
 
 def _counts(plan: Plan) -> str:
     counts = [f"{len(keys)} {kind}" for kind, keys in _keys_by_kind(plan).items()]
-    return ", ".join([*counts, f"{plan.unchanged} unchanged"])
+    counts.append(f"{plan.unchanged} unchanged")
+    if plan.overrides:
+        counts.append(f"{len(plan.overrides)} kept")
+    return ", ".join(counts)
 
 
 def _diff(change: Change) -> Iterator[str]:

@@ -9,7 +9,6 @@ from operator import itemgetter
 from typing import TYPE_CHECKING
 
 from hraftd.client import NotAllowed
-from hraftd.node.kv.locks import LIMIT_VALUE
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -22,8 +21,8 @@ _FIRST_AFTER_SURROGATES = "\ue000"
 
 
 def is_setting(item: Item) -> bool:
-    """Return whether a key is permanent, and not the marker of a semaphore."""
-    return item.ttl is None and not item.value.startswith(LIMIT_VALUE)
+    """Return whether a key is permanent, and does not belong to a running program."""
+    return item.ttl is None and item.ephemeral is None
 
 
 def _common_prefix(keys: list[str]) -> str:

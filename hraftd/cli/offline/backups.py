@@ -90,12 +90,15 @@ class BackupKeys:
         # The shell runs its commands in another thread.
         database = sqlite3.connect("", check_same_thread=False)
         try:
-            database.execute("CREATE TABLE keys (key UNIQUE, value, changed_at, ttl)")
+            database.execute(
+                "CREATE TABLE keys (key UNIQUE, value, changed_at, mark, ttl)"
+            )
             for it in _read(options.backup, reader):
                 if not (it.key == wanted if is_exact else it.key.startswith(wanted)):
                     continue
                 if isinstance(it, StoredKey):
-                    database.execute("INSERT INTO keys VALUES (?, ?, ?, NULL)", it)
+                    row = it.key, it.value, it.changed_at, it.mark and it.mark.label
+                    database.execute("INSERT INTO keys VALUES (?, ?, ?, ?, NULL)", row)
                 else:
                     update = "UPDATE keys SET ttl = ? WHERE key = ?"
                     database.execute(update, (it.seconds, it.key))
@@ -136,8 +139,10 @@ class BackupKeys:
 
     def _after(self, after: str | None) -> Iterator[Item]:
         query = "SELECT * FROM keys WHERE key > ? ORDER BY key"
-        for key, value, index, ttl in self._database.execute(query, (after or "",)):
-            yield Item(key, value, index, ttl=ttl)
+        for key, value, index, mark, ttl in self._database.execute(
+            query, (after or "",)
+        ):
+            yield Item(key, value, index, ttl=ttl, ephemeral=mark)
 
 
 def inspect(options: Namespace, screen: Screen) -> int:

@@ -12,13 +12,11 @@ from typing import TYPE_CHECKING
 
 from twisted.internet.defer import Deferred
 
-from hraftd.cli.prefixes import complete_prefix
 from hraftd.cli.programs.debounce import Debouncer
 from hraftd.cli.programs.etcd_keys import real_name, real_value, stored_prefix
 from hraftd.client import Unavailable
+from hraftd.common.prefixes import complete_prefix
 from hraftd.common.timeouts import with_timeout
-from hraftd.node.kv.locks import LIMIT_VALUE, is_certainly_lock, looks_like_lock
-from hraftd.node.kv.records import INDEX_BYTES
 
 if TYPE_CHECKING:
     from argparse import Namespace
@@ -86,9 +84,9 @@ class Settings:
             client.mirror(prefix, on_change=lambda _: None, cache=options.cache)
             for prefix in self._prefixes
         ]
+        for mirror in self._mirrors:
+            mirror.skip_locks()
         self.changes = Debouncer(options.reactor, options.debounce)
-        #: For each key and value that looks like a lock's, whether it is one.
-        self._is_lock: dict[tuple[str, str], bool] = {}
         self._retry: IDelayedCall | None = None
         self._retry_seconds = _FIRST_RETRY
 
@@ -150,19 +148,9 @@ class Settings:
         :raises UnusableKeys: if a prefix has none and may not be empty, or if the
             value of one of etcd's keys is binary.
         """
-        known = self._is_lock
-        self._is_lock = {}
         layers = []
         for prefix, keys in zip(self._prefixes, await self._one_state(), strict=True):
-            settings = {}
-            for key, value in keys.items():
-                if looks_like_lock(key, value) and await self._is_really_lock(
-                    key, value, known
-                ):
-                    continue
-                if not value.startswith(LIMIT_VALUE):
-                    settings[key] = value
-            settings = _as_written(settings)
+            settings = _as_written(keys)
             if not (settings or prefix in self._may_be_empty):
                 raise UnusableKeys(
                     f"there are no keys with the prefix {real_name(prefix)!r} "
@@ -170,21 +158,6 @@ class Settings:
                 )
             layers.append((real_name(prefix), settings))
         return layers
-
-    async def _is_really_lock(
-        self, key: str, value: str, known: Mapping[tuple[str, str], bool]
-    ) -> bool:
-        """Tell a lock from a permanent setting that resembles one, such as a digest."""
-        if all(mirror._index is None for mirror in self._mirrors):
-            # The keys come from the cache, which has no TTLs. An extra key does less
-            # harm than a missing setting, and this guess is not remembered.
-            return is_certainly_lock(key, bytes(INDEX_BYTES) + value.encode())
-        is_lock = known.get((key, value))
-        if is_lock is None:
-            found = await self._client.get(key)
-            is_lock = found is None or found.ttl is not None
-        self._is_lock[key, value] = is_lock
-        return is_lock
 
     async def _one_state(self) -> list[Mapping[str, str]]:
         """Return the mirrors' keys at one index, since a transaction may span them."""

@@ -24,9 +24,6 @@ wait. Since cluster time can fall behind real time but never runs ahead of it, a
 lives for its TTL or slightly longer, and never less, apart from hardware clock drift.
 While no node is running, cluster time stands still.
 
-All writes also wait while a restore ends
-(:mod:`hraftd.node.gateway.backups.lock_repair`).
-
 Unlike the other nodes, the leader does not reset its clock when it applies a
 timestamped entry. Doing so would lose the time that it took to replicate the entry.
 """
@@ -40,7 +37,6 @@ from twisted.application.service import Service
 from twisted.logger import Logger
 
 from hraftd.errors import LeadershipLost, Overloaded, Stopped
-from hraftd.node.gateway.backups.lock_repair import LockRepair
 from hraftd.node.gateway.etcd.lease_crowds import leases_to_revoke
 from hraftd.node.kv.codec import encode_command, needs_stamp, stamped
 from hraftd.node.kv.commands import Timestamped
@@ -82,7 +78,6 @@ class Expiry(Service):
         self._server = server
         self._store = store
         self._clock = clock
-        self._lock_repair = LockRepair(server, store)
         self._set_to(store.clock)
         self._poll_timer: IDelayedCall | None = None
         #: Whether a clock entry is in flight.
@@ -106,11 +101,8 @@ class Expiry(Service):
         Add a timestamp to a command, if it needs one.
 
         :return: the command, or ``None`` if it has to wait until this node knows the
-            cluster time, or has repaired the locks after a restore.
+            cluster time.
         """
-        if self._lock_repair.poll():
-            return None
-        self._lock_repair.record(command)
         if not needs_stamp(command):
             return command
         if self._server.leads and not self._server.is_established_leader:
@@ -144,7 +136,7 @@ class Expiry(Service):
         """Schedule an expiry check, unless one is pending or nothing can be due."""
         if (
             self.running
-            and (self._store.deadlines or self._store.lock_repairs)
+            and self._store.deadlines
             and self._poll_timer is None
             and not self._is_proposing
         ):
@@ -154,8 +146,7 @@ class Expiry(Service):
         """Propose a clock entry if one is due; otherwise schedule another check."""
         self._poll_timer = None
         due = self._store.next_due
-        is_paused = self._lock_repair.poll()
-        if is_paused or due is None or not self._server.is_established_leader:
+        if due is None or not self._server.is_established_leader:
             self._poll_soon(POLL_SECONDS)
             return
         now = self._now()

@@ -24,6 +24,7 @@ from hraftd.node.kv.conditions import Condition  # noqa: TC001
 from hraftd.node.kv.etcd.batches import EtcdBatch
 from hraftd.node.kv.etcd.commands import EtcdCommand
 from hraftd.node.kv.etcd.requests import Int64  # noqa: TC001
+from hraftd.node.kv.records import Mark
 from hraftd.node.kv.ttl import MAX_MILLISECONDS
 
 #: The wire version of the first release, which every server speaks, and the first one
@@ -45,6 +46,9 @@ ACCOUNTS_VERSION = 6
 
 #: The first wire version whose servers apply several of etcd's writes from one entry.
 ETCD_BATCH_VERSION = 7
+
+#: The first wire version whose servers keep the marks of ephemeral keys.
+MARKS_VERSION = 8
 
 #: The newest wire version whose commands this code can apply.
 NEWEST_VERSION = max(RELEASES)
@@ -123,7 +127,22 @@ class Transaction(msgspec.Struct, frozen=True, array_like=True, tag="T"):
     otherwise: tuple[Operation, ...] = ()
 
 
-Write = Set | Delete | Transaction
+class MarkedTransaction(Transaction, frozen=True, tag="N"):
+    """
+    A transaction that marks every key that it sets or gives a TTL as ephemeral.
+
+    Any other write removes a key's mark if it replaces the value and the TTL, or
+    removes the TTL.
+    """
+
+    mark: Mark = Mark.LOCK
+
+    def unmarked(self) -> Transaction:
+        """Return the same transaction without the mark."""
+        return Transaction(self.conditions, self.then, self.otherwise)
+
+
+Write = Set | Delete | Transaction | MarkedTransaction
 
 
 class DeletePrefix(msgspec.Struct, frozen=True):

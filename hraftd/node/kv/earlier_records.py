@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 
 from attrs import define, field, frozen
 
-from hraftd.node.kv.records import encode_index
+from hraftd.node.kv.records import index_in
 from hraftd.node.kv.state import ITEM_BYTES
 
 if TYPE_CHECKING:
@@ -23,8 +23,8 @@ if TYPE_CHECKING:
     from hraftd.common.tuning import Tuning
     from hraftd.node.kv.undo import Replaced
 
-#: A key, an earlier record, the index at which that was replaced, and its deadline.
-type Version = tuple[str, bytes, int, bytes | None]
+#: A key, the index at which a record of it was replaced, that record, and its deadline.
+type Version = tuple[str, int, bytes, bytes | None]
 
 _KEY = itemgetter(0)
 
@@ -42,7 +42,7 @@ class Pin:
 
 
 def _size_of(versions: Sequence[Version]) -> int:
-    return sum(ITEM_BYTES + len(key) + len(record) for key, record, _, _ in versions)
+    return sum(ITEM_BYTES + len(key) + len(record) for key, _, record, _ in versions)
 
 
 @define(eq=False)
@@ -62,9 +62,8 @@ class _Segment:
         return range(start, end)
 
     def needed_by(self, pin: Pin) -> list[Version]:
-        too_new = encode_index(pin.known + 1)
         remaining = map(self.versions.__getitem__, self.positions(pin))
-        return [it for it in remaining if it[1] < too_new and it[2] > pin.known]
+        return [it for it in remaining if index_in(it[2]) <= pin.known < it[1]]
 
 
 class EarlierRecords:
@@ -104,7 +103,7 @@ class EarlierRecords:
         """
         yield from self._release(dropped)
         versions = (
-            (key, record, entry.index, entry.deadlines.get(key))
+            (key, entry.index, record, entry.deadlines.get(key))
             for entry in entries
             for key, record in entry.records.items()
         )
@@ -129,7 +128,7 @@ class EarlierRecords:
         segment.versions += versions
         segment.versions.sort()
         segment.size += _size_of(versions)
-        segment.last = max(segment.last, *(it[2] for it in versions))
+        segment.last = max(segment.last, *(it[1] for it in versions))
 
     def _release(self, dropped: int) -> Generator[None]:
         """

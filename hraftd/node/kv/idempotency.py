@@ -39,7 +39,13 @@ import msgspec
 from hraftd.common.encoding.entries import CodecError
 from hraftd.common.encoding.values import decode_value
 from hraftd.common.tuning import DEFAULT_TUNING, Tuning
-from hraftd.node.kv.commands import DIGEST_BYTES, is_idempotency_key
+from hraftd.node.kv.codec import decode_command, encode_command, kind_of
+from hraftd.node.kv.commands import (
+    DIGEST_BYTES,
+    Idempotent,
+    MarkedTransaction,
+    is_idempotency_key,
+)
 from hraftd.node.kv.records import OrderedRecords
 from hraftd.node.kv.results import (
     IdempotencyKeyReused,
@@ -81,7 +87,15 @@ def scoped_idempotency_key(user: str, idempotency_key: str) -> str:
 
 
 def digest_of(command: bytes) -> bytes:
-    """Return a digest that identifies an encoded command."""
+    """
+    Return a digest that identifies an encoded command with an idempotency key.
+
+    It ignores any mark, which the first attempt lacks if it came before an upgrade.
+    """
+    if kind_of(command) is MarkedTransaction:
+        match decode_command(command):
+            case Idempotent(key, MarkedTransaction() as marked):
+                command = encode_command(Idempotent(key, marked.unmarked()))
     return blake2b(command, digest_size=DIGEST_BYTES).digest()
 
 

@@ -23,7 +23,7 @@ from operator import attrgetter
 from typing import TYPE_CHECKING
 
 from hraftd.node.kv.earlier_records import EarlierRecords, Pin
-from hraftd.node.kv.records import Listing, encode_index
+from hraftd.node.kv.records import Listing, index_in
 from hraftd.node.kv.undo import Forgotten
 
 if TYPE_CHECKING:
@@ -71,7 +71,7 @@ class Listings:
             ttls += self._ttls(found[len(ttls) :])
             if position is not None:
                 yield
-        records = [it[:2] for it in found]
+        records = [(key, record) for key, _, record, _ in found]
         listing = Listing.of(records, limit, self._store.tuning.listing_bytes)
         self._move_pin(index, prefix, after, keep=listing.more)
         return listing, ttls[: len(listing.records)]
@@ -160,21 +160,18 @@ class Listings:
         """
         records = self._store.records(pin.prefix, pin.after)
         current: Iterator[Version] = (
-            (key, record, _NEVER, None) for key, record in records
+            (key, _NEVER, record, None) for key, record in records
         )
-        # A record begins with its index, so comparing bytes is enough.
-        too_new = encode_index(pin.index + 1)
-        known = encode_index(pin.known + 1)
         by_key = groupby(merge(current, *self._earlier.versions(pin)), lambda it: it[0])
         key: str
         for examined, (key, versions) in enumerate(by_key, 1):
             # Of a key's versions, the oldest comes first.
-            version = next((it for it in versions if it[2] > pin.index), None)
-            if version is not None and version[1] < too_new:
+            version = next((it for it in versions if it[1] > pin.index), None)
+            if version is not None and index_in(version[2]) <= pin.index:
                 found.append(version)
                 if len(found) == count:
                     return None
-            elif version is not None and version[1] < known:
+            elif version is not None and index_in(version[2]) <= pin.known:
                 raise Forgotten
             # Any number of keys may have been created since, and have to be skipped.
             elif examined >= self._store.tuning.many_keys:
@@ -184,7 +181,7 @@ class Listings:
     def _ttls(self, versions: list[Version]) -> list[float | None]:
         ttls = self._store.ttls([it[0] for it in versions])
         now = self._store.estimate_clock()
-        for place, (_, _, replaced_at, deadline) in enumerate(versions):
+        for place, (_, replaced_at, _, deadline) in enumerate(versions):
             if replaced_at != _NEVER:
                 left = max(int.from_bytes(deadline or b"") - now, 0) / 1000
                 ttls[place] = left if deadline else None

@@ -4,7 +4,9 @@ The stored form of values, and a sorted map that scales to millions of keys.
 A *record* is a key's value as the store and its snapshots hold it: the log index of the
 key's last change (8 bytes, big-endian), followed by the value in UTF-8.
 :mod:`hraftd.node.kv.store` explains why records are bytes. Code that reads a key gets
-the record decoded as a :class:`Versioned`.
+the record decoded as a :class:`Versioned`. Since wire version 8, the two highest bits
+of the index hold the key's :class:`Mark`, or are zero. So a mark follows its value
+through histories, snapshots and checksums, and takes no memory.
 
 :class:`OrderedRecords` is the map. Keys are distributed over many small dictionaries,
 the *leaves*. Each leaf covers a range, from its first key up to the first key of the
@@ -47,6 +49,7 @@ from __future__ import annotations
 
 import re
 from bisect import bisect_left, bisect_right, insort
+from enum import IntEnum
 from itertools import accumulate, chain, compress, filterfalse, islice, pairwise
 from math import inf
 from operator import add, itemgetter, lt
@@ -65,7 +68,15 @@ if TYPE_CHECKING:
 #: Bytes of the index, before the value.
 INDEX_BYTES = 8
 
-#: Like :func:`index_in`, but faster, and its result is a tuple of one.
+#: The bits of the index itself, which are below those of the mark.
+_INDEX_BITS = 62
+_INDEX_MASK = (1 << _INDEX_BITS) - 1
+
+#: The records that have a mark sort from the first of these up to the second.
+MARKED_RECORDS = b"\x40", b"\xff"
+
+#: Like :func:`index_in` for etcd's records, which have no mark. It is faster, and its
+#: result is a tuple of one.
 unpack_index = Struct(">Q").unpack_from
 
 #: A leaf is rebuilt if its dictionary takes more bytes than this for each of its keys,
@@ -90,6 +101,24 @@ type _UndoLog = dict[int, Leaf]
 
 #: Stands for a missing record in an undo log. It is compared by identity.
 _ABSENT = b"absent"
+
+
+class Mark(IntEnum):
+    """What a writer has declared an ephemeral key to be (:mod:`.restoring`)."""
+
+    #: Part of a lock or a semaphore, whose value means nothing to other programs.
+    LOCK = 1
+    #: Tells other programs that its writer is running.
+    PRESENCE = 2
+
+    @property
+    def label(self) -> str:
+        """The mark as the HTTP API writes it."""
+        return self.name.lower()
+
+
+#: The mark for each value of a record's two highest bits.
+_MARKS = None, Mark.LOCK, Mark.PRESENCE, None
 
 
 class Versioned(msgspec.Struct, frozen=True, array_like=True):
@@ -134,6 +163,26 @@ def record_of(index: int, value: str) -> bytes:
     return index.to_bytes(INDEX_BYTES) + value.encode()
 
 
+def marked_index(index: int, mark: Mark | None) -> int:
+    """Return an index together with a mark, to pass to :func:`record_of`."""
+    return index if mark is None else index | mark << _INDEX_BITS
+
+
+def mark_of(record: bytes) -> Mark | None:
+    """Return the mark in a record; ``None`` unless its key is ephemeral."""
+    return _MARKS[record[0] >> 6]
+
+
+def has_marks(records: Iterable[bytes]) -> bool:
+    """Return quickly whether any record has a mark."""
+    return max(records, default=b"") >= MARKED_RECORDS[0]
+
+
+def rewritten(record: bytes, index: int, mark: Mark | None) -> bytes:
+    """Return a record with the same value, and another index or mark."""
+    return encode_index(marked_index(index, mark)) + record[INDEX_BYTES:]
+
+
 def encode_index(index: int) -> bytes:
     """Encode an index as the 8-byte prefix of a stored record."""
     return index.to_bytes(INDEX_BYTES, "big")
@@ -141,19 +190,19 @@ def encode_index(index: int) -> bytes:
 
 def index_in(record: bytes) -> int:
     """Return the index in a record, without decoding the value."""
-    return int.from_bytes(record[:INDEX_BYTES], "big")
+    return int.from_bytes(record[:INDEX_BYTES]) & _INDEX_MASK
 
 
 def index_and_value(record: bytes) -> tuple[int, str]:
     """Return a record's index and value. This is faster than :func:`versioned`."""
     return (
-        int.from_bytes(record[:INDEX_BYTES], "big"),
+        int.from_bytes(record[:INDEX_BYTES]) & _INDEX_MASK,
         record[INDEX_BYTES:].decode(),
     )
 
 
 def versioned(record: bytes) -> Versioned:
-    index = int.from_bytes(record[:INDEX_BYTES], "big")
+    index = int.from_bytes(record[:INDEX_BYTES]) & _INDEX_MASK
     return Versioned(record[INDEX_BYTES:].decode(), index)
 
 
@@ -586,6 +635,17 @@ class OrderedRecords:
         """Like :meth:`items`, but yield only the keys, and start at ``first``."""
         runs = self._runs(prefix, max(prefix, first))
         return chain.from_iterable(keys for _, keys in runs)
+
+    def select(self, low: bytes, high: bytes) -> Iterator[Leaf]:
+        """
+        Yield from each leaf the items whose records sort from ``low`` up to ``high``.
+
+        The map may change in between. A key that changes may then be missed.
+        """
+        for leaf in [*self._leaves]:
+            if undo := self._undo.get(id(leaf)):
+                leaf = {key: undo.get(key) or leaf[key] for key in self._keys_in(leaf)}
+            yield {key: record for key, record in leaf.items() if low <= record < high}
 
     def keys_before(self, end: str) -> Iterator[str]:
         """Yield the keys before ``end``, last first. The map must not change."""

@@ -29,7 +29,8 @@ keys to share a log index. A store keeps writing format 3, which every release c
 until it has applied a command of wire version 4 or later. Format 5 adds a 64-bit count
 of journal items, and is written only if there are any. Format 6 adds the 64-bit offset
 of :mod:`hraftd.node.kv.etcd.batches`, unless that is 0. Format 7 adds the 64-bit bump
-of an import that has not had a leader yet. Kind A needs wire version 6.
+of an import that has not had a leader yet. Kind A needs wire version 6, and a mark in a
+key's record needs wire version 8.
 
 A chunk whose kind is a lowercase letter is optional: since 0.8.0, a reader that does
 not know the kind skips it. None is written yet, because older releases would refuse it;
@@ -60,7 +61,13 @@ from hraftd.common.encoding.entries import CodecError
 from hraftd.common.tuning import DEFAULT_TUNING, Tuning
 from hraftd.node.kv.accounts import Accounts
 from hraftd.node.kv.commands import ACCOUNTS_VERSION, BATCH_VERSION
-from hraftd.node.kv.records import INDEX_BYTES, encode_index, record_of
+from hraftd.node.kv.records import (
+    INDEX_BYTES,
+    encode_index,
+    has_marks,
+    mark_of,
+    rewritten,
+)
 from hraftd.node.kv.snapshot_header import encode_header, read_header
 
 if TYPE_CHECKING:
@@ -337,8 +344,12 @@ class SnapshotReader:
             return False
         if self._begun is None:
             return self.contents.records.append_all(keys, records)
-        prefix = encode_index(self._begun[0])
-        restored = tuple(prefix + value for value in values)
+        index = self._begun[0]
+        if has_marks(records):
+            restored = tuple(rewritten(it, index, mark_of(it)) for it in records)
+        else:
+            prefix = encode_index(index)
+            restored = tuple(prefix + value for value in values)
         if is_added := self.contents.records.append_all(keys, restored):
             self._added = keys, restored, _indexes_of(records)
         return is_added
@@ -365,9 +376,9 @@ class SnapshotReader:
             if len(record) < INDEX_BYTES:
                 raise CodecError(f"the record for key {name[:99]!r} is truncated")
             # Decoded only to validate it.
-            value = record[INDEX_BYTES:].decode()
+            record[INDEX_BYTES:].decode()
             if self._begun is not None:
-                record = record_of(self._begun[0], value)
+                record = rewritten(record, self._begun[0], mark_of(record))
             records.put_all((name,), (record,))
 
     def _add_deadlines(

@@ -17,8 +17,8 @@ many log entries are applied without a chunk.
 Restoring a backup changes its indexes and its deadlines. The backup's indexes refer to
 another log, or to an earlier part of this log, so every key gets a new index: the index
 of the entry that carried the first chunk, which no other change has. Deadlines are
-shifted so that each key has as much time left after the restore as it had when the
-backup was taken.
+shifted so that each key has as much time left as it has by the clock in the backup's
+first chunk. :mod:`hraftd.node.kv.restoring` decides which keys come back.
 
 Clients may already have seen higher indexes than this log has reached. After the
 restore, an *offset* is therefore added to every log index that clients see

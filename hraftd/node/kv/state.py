@@ -23,6 +23,7 @@ from hraftd.node.kv.commands import (
     DeletePrefix,
     Expire,
     Get,
+    MarkedTransaction,
     Set,
     SetKeepingTTL,
     Transaction,
@@ -35,7 +36,11 @@ from hraftd.node.kv.records import (
     OrderedRecords,
     encode_index,
     extra_bytes_of,
+    index_in,
+    mark_of,
+    marked_index,
     record_of,
+    rewritten,
     versioned,
 )
 from hraftd.node.kv.results import (
@@ -53,7 +58,7 @@ if TYPE_CHECKING:
     from hraftd.node.kv.accounts import Accounts
     from hraftd.node.kv.commands import Write
     from hraftd.node.kv.history import History
-    from hraftd.node.kv.records import Leaf
+    from hraftd.node.kv.records import Leaf, Mark
     from hraftd.node.kv.results import OperationResult, WriteResult
 
     #: A key, paired with its new record and its TTL in milliseconds (``None`` if it
@@ -73,6 +78,10 @@ ITEM_BYTES = 150
 _TRACKS_ALL = TRACKS_ALL.encode()
 
 
+class _Remarked(bytes):
+    """A record in which only the mark has changed. Like a new TTL, that is no event."""
+
+
 class StoreState:
     """
     The store's state: keys, TTLs, history, idempotency keys, journal and accounts.
@@ -82,7 +91,6 @@ class StoreState:
     :ivar batch_offset: see :mod:`hraftd.node.kv.etcd.batches`.
     :ivar bump: an import's ``--bump-revision`` until the indexes have jumped, or 0.
     :ivar history_start: see :attr:`hraftd.node.kv.store.KeyValueStore.history_start`.
-    :ivar lock_repairs: see :attr:`hraftd.node.kv.store.KeyValueStore.lock_repairs`.
     """
 
     def __init__(self, history: History, tuning: Tuning) -> None:
@@ -96,7 +104,6 @@ class StoreState:
         self.version = FIRST_VERSION
         self.batch_offset = self.bump = 0
         self.history_start: int | None = 0
-        self.lock_repairs: list[bytes] = []
 
     @property
     def data_bytes(self) -> int:
@@ -224,11 +231,15 @@ class StoreState:
         """
         # There may be ten thousand changes, so those with the same TTL are applied
         # together.
-        for (is_removal, ttl), group in groupby(changes, _removal_and_ttl):
-            if is_removal:
+        for (kind, ttl), group in groupby(changes, _kind_and_ttl):
+            if kind is None:
                 self.remove_all(index, [key for key, _ in group], expired=expired)
                 continue
             put = {key: change[0] for key, change in group if change}
+            if kind is _Remarked:
+                self.records.put_all([*put], [*map(bytes, put.values())])
+                self._set_ttl([*put], ttl)
+                continue
             if not all(put.values()):
                 self._set_ttl([key for key in put if put[key] == _SAME_RECORD], ttl)
                 put = {key: put[key] for key in put if put[key] != _SAME_RECORD}
@@ -264,6 +275,13 @@ class StoreState:
             self._set(index, (CREATED,), (created,), None)
         else:
             self._set(index, all_keys, all_records, None)
+
+    def adopt_keys(self, other: StoreState, records: Leaf) -> None:
+        """Copy some records of another state with their deadlines, without an event."""
+        self.records.update(records)
+        self.ttl_table.clear_ttl([*records])
+        for key, deadline in other.ttl_table.deadlines.find_all([*records]).items():
+            self.ttl_table.load(key, deadline)
 
     def adopt(self, draft: Draft) -> list[Leaf]:
         """
@@ -395,21 +413,27 @@ def run(
     changes: Changes = {}
     results: list[OperationResult] = []
     size = 0
+    record: bytes | None
+    mark = transaction.mark if type(transaction) is MarkedTransaction else None
 
     for operation in transaction.then if succeeded else transaction.otherwise:
         match operation:
             # The pattern does not capture fields, because that is slow.
             case Set():
                 for key, value in operation.pairs:
-                    changes[key] = record_of(index, value), operation.ttl
+                    record = record_of(marked_index(index, mark), value)
+                    changes[key] = record, operation.ttl
                 results.append(None)
             case Expire():
-                exists = _latest(key := operation.key, changes, look_up) is not None
-                if exists:
+                record = _latest(key := operation.key, changes, look_up)
+                if record is not None:
                     earlier = changes.get(key)
                     ttl = operation.ttl
-                    changes[key] = earlier[0] if earlier else _SAME_RECORD, ttl
-                results.append(exists)
+                    kept = earlier[0] if earlier else _SAME_RECORD
+                    if mark or ttl is None:
+                        kept = _remarked(record, index, mark) or kept
+                    changes[key] = kept, ttl
+                results.append(record is not None)
             case Delete(key):
                 results.append(_latest(key, changes, look_up) is not None)
                 changes[key] = None
@@ -423,19 +447,31 @@ def run(
                     return TooLarge(limit), ()
                 results.append(versioned(record))
             case SetKeepingTTL(key, value):
-                changes[key] = record_of(index, value), _remaining_ttl(key, changes)
+                record = _latest(key, changes, look_up)
+                kept_mark = mark or (mark_of(record) if record else None)
+                record = record_of(marked_index(index, kept_mark), value)
+                changes[key] = record, _remaining_ttl(key, changes)
                 results.append(None)
             case _:
                 assert_never(operation)
     return TransactionResult(succeeded, tuple(results)), changes.items()
 
 
-def _removal_and_ttl(change: _Change) -> tuple[bool, int | None]:
-    """Return ``(is_removal, ttl)`` for a change; ``ttl`` is ``None`` for a removal."""
+def _remarked(record: bytes, index: int, mark: Mark | None) -> bytes | None:
+    """Return a record as the entry at ``index`` marks it; ``None`` if it stays so."""
+    if mark_of(record) is mark:
+        return None
+    changed_at = index_in(record)
+    record = rewritten(record, changed_at, mark)
+    return record if changed_at == index else _Remarked(record)
+
+
+def _kind_and_ttl(change: _Change) -> tuple[type[bytes] | None, int | None]:
+    """Return the class of a change's record, and its TTL; ``None`` for a removal."""
     _, record_and_ttl = change
     if record_and_ttl is None:
-        return True, None
-    return False, record_and_ttl[1]
+        return None, None
+    return type(record_and_ttl[0]), record_and_ttl[1]
 
 
 def _latest(

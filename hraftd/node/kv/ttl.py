@@ -51,6 +51,11 @@ _SWEEP_FACTOR = 4
 _PEEK_FACTOR = 5
 
 
+def deadlines_until(now: int) -> tuple[bytes, bytes]:
+    """Return the range of the encoded deadlines that have passed at a time."""
+    return b"", (now + 1).to_bytes(_DEADLINE)
+
+
 class TTLTable:
     """
     The cluster clock, and the expiry time of each key that has a TTL.

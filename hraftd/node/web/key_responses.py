@@ -11,13 +11,21 @@ than the raw body.
 from __future__ import annotations
 
 from json.encoder import encode_basestring
+from operator import itemgetter
 from typing import TYPE_CHECKING
 
 import msgspec
 
-from hraftd.node.kv.records import INDEX_BYTES, index_and_value, versioned
+from hraftd.node.kv.records import (
+    INDEX_BYTES,
+    has_marks,
+    index_and_value,
+    index_in,
+    mark_of,
+    versioned,
+)
 from hraftd.node.kv.results import Removed, TransactionResult
-from hraftd.node.web.parsing.headers import NO_PRECONDITIONS, are_satisfied
+from hraftd.node.web.parsing.headers import EPHEMERAL, NO_PRECONDITIONS, are_satisfied
 from hraftd.node.web.parsing.operations import value_and_index
 from hraftd.node.web.responses import (
     answer,
@@ -46,6 +54,7 @@ class _Item(msgspec.Struct, omit_defaults=True, gc=False):
     value: str
     index: int
     ttl: float | None = None
+    ephemeral: str | None = None
 
 
 def value_of(
@@ -75,6 +84,8 @@ def value_of(
         return refuse(reply, ErrorCode.KEY_NOT_FOUND, _NO_KEY)
     index, value = index_and_value(record)
     tag(reply, index)
+    if mark := mark_of(record):
+        reply.setHeader(EPHEMERAL, mark.label.encode())
     if is_raw:
         # Otherwise a browser might run a value that looks like HTML or a script.
         reply.setHeader(b"X-Content-Type-Options", b"nosniff")
@@ -102,6 +113,11 @@ def keys_listed(
         _Item(key, record[INDEX_BYTES:].decode(), int.from_bytes(record[:INDEX_BYTES]))
         for key, record in listing.records
     ]
+    if has_marks(map(itemgetter(1), listing.records)):
+        for item, (_, record) in zip(keys, listing.records, strict=True):
+            if mark := mark_of(record):
+                item.index = index_in(record)
+                item.ephemeral = mark.label
     if ttls is not None:
         for item, ttl in zip(keys, ttls, strict=True):
             item.ttl = ttl

@@ -46,6 +46,9 @@ _LENGTH = Struct(">I")
 
 _ORIGIN = re.compile("[0-9a-f]{8}")
 
+#: The fields of the header that older backups lack.
+_OPTIONAL = {"data_bytes": 0, "quota_bytes": 0, "origins": [], "time": 0, "clock": 0}
+
 
 class BackupDamaged(ValueError):
     """The data is not a backup, or is incomplete. The message is meant for users."""
@@ -67,8 +70,12 @@ class BackupHeader:
     #: the backup. Each is 0 if there is none, as in backups from 0.8.0 and earlier.
     data_bytes: int = 0
     quota_bytes: int = 0
-    #: See :mod:`hraftd.node.gateway.backups.origin`. Releases up to 1.4.0 ignore this.
+    #: See :mod:`hraftd.node.gateway.backups.origin`.
     origins: tuple[str, ...] = ()
+    #: When the backup was taken, in milliseconds: since the Unix epoch, and by the
+    #: cluster's clock. Both are 0 in backups from 2.0.0 and earlier.
+    time: int = 0
+    clock: int = 0
 
     def encode(self) -> bytes:
         """Encode this header as the first two lines of a backup file."""
@@ -83,7 +90,7 @@ class BackupHeader:
         :raises BackupDamaged: if the line is not a valid header.
         """
         try:
-            match {"data_bytes": 0, "quota_bytes": 0, "origins": []} | json.loads(line):
+            match _OPTIONAL | json.loads(line):
                 case {
                     "cluster": str(cluster),
                     "index": int(index),
@@ -93,9 +100,12 @@ class BackupHeader:
                     "data_bytes": int(data_bytes),
                     "quota_bytes": int(quota_bytes),
                     "origins": list(origins),
+                    "time": int(time),
+                    "clock": int(clock),
                 } if (
                     max(index, data_bytes) < _MAX_INDEX
                     and size > 0
+                    and min(time, clock) >= 0
                     and len(digest) == 2 * DIGEST_BYTES
                     and all(map(_ORIGIN.fullmatch, origins))
                 ):
@@ -108,6 +118,8 @@ class BackupHeader:
                         data_bytes,
                         quota_bytes,
                         tuple(origins),
+                        time,
+                        clock,
                     )
         except ValueError, TypeError, RecursionError:
             pass

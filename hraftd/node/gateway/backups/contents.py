@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from hraftd.common.encoding.entries import CodecError
 from hraftd.node.gateway.backups.backup_file import BackupDamaged
 from hraftd.node.kv import snapshot
-from hraftd.node.kv.records import INDEX_BYTES
+from hraftd.node.kv.records import INDEX_BYTES, Mark, index_and_value, mark_of
 from hraftd.node.kv.snapshot_header import read_header
 
 if TYPE_CHECKING:
@@ -25,11 +25,12 @@ _KINDS = (
 
 
 class StoredKey(NamedTuple):
-    """A key, its value, and the index of its last change."""
+    """A key, its value, the index of its last change, and its mark."""
 
     key: str
     value: str
     changed_at: int
+    mark: Mark | None
 
 
 class StoredTTL(NamedTuple):
@@ -71,8 +72,10 @@ def _read_contents(chunks: Iterator[bytes]) -> Iterator[StoredKey | StoredTTL]:
         for name, record in snapshot.read_items(chunk, position + 1):
             counts[kind] += 1
             if kind == snapshot.KEYS:
-                index = int.from_bytes(record[:INDEX_BYTES])
-                yield StoredKey(name.decode(), record[INDEX_BYTES:].decode(), index)
+                if len(record) < INDEX_BYTES:
+                    raise CodecError("a record in the snapshot is truncated")
+                index, value = index_and_value(record)
+                yield StoredKey(name.decode(), value, index, mark_of(record))
             elif kind == snapshot.DEADLINES:
                 left = max(int.from_bytes(record) - header.clock, 0)
                 yield StoredTTL(name.decode(), left / 1000)

@@ -8,9 +8,9 @@ name (:mod:`hraftd.node.kv.staged_backup`). Descent counts in one direction only
 staging cluster that was filled from production accepts production's backups, but not
 the other way round.
 
-A new cluster accepts any backup. It still counts as new if it holds only locks, etcd's
-leased keys, and keys that expire within five minutes, and if no command of a replicated
-class has run.
+A new cluster accepts any backup. It still counts as new if it holds only ephemeral keys
+and etcd's leased keys, which a restore keeps, and if no command of a replicated class
+has run.
 """
 
 from __future__ import annotations
@@ -19,8 +19,7 @@ from typing import TYPE_CHECKING
 from zlib import crc32
 
 from hraftd.node.kv.etcd import layout
-from hraftd.node.kv.locks import is_limit, is_lock
-from hraftd.node.kv.records import INDEX_BYTES
+from hraftd.node.kv.records import INDEX_BYTES, mark_of
 from hraftd.server.identity.cluster_ids import ClusterId
 
 if TYPE_CHECKING:
@@ -31,9 +30,6 @@ if TYPE_CHECKING:
 
 #: How many origins fit into the name of a restore. The oldest are forgotten first.
 _MAX_ORIGINS = 8
-
-#: A key that expires within this many milliseconds is taken for a program's presence.
-_BRIEF_TTL = 300_000
 
 _ETCD_BOOKKEEPING = layout.PAUSED, layout.CREATED, layout.COMPACTED, layout.MEMBERS
 
@@ -64,14 +60,14 @@ def has_lasting_keys(store: KeyValueStore) -> Generator[None, None, bool]:
     """Return whether there is more than what running programs put in a new cluster."""
     after = None
     while records := store.page("", after, store.tuning.step_keys).records:
-        if any(_is_lasting(store, key, record) for key, record in records):
+        if any(_is_lasting(key, record) for key, record in records):
             return True
         after = records[-1][0]
         yield
     return False
 
 
-def _is_lasting(store: KeyValueStore, key: str, record: bytes) -> bool:
+def _is_lasting(key: str, record: bytes) -> bool:
     if key in _ETCD_BOOKKEEPING or key.startswith((layout.LEASES, layout.LEASED)):
         return False
     if key.startswith(layout.KEYS):
@@ -79,6 +75,4 @@ def _is_lasting(store: KeyValueStore, key: str, record: bytes) -> bool:
         if line is not None and line[3] != b"0":
             # It has a lease, so a restore keeps it.
             return False
-    if store.permanent_record(key) is not None:
-        return not is_limit(record)
-    return store.left(key) > _BRIEF_TTL and not is_lock(key, record)
+    return mark_of(record) is None

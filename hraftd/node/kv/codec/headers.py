@@ -20,6 +20,7 @@ from hraftd.node.kv.commands import (
     TTL_VERSION,
     Command,
     Idempotent,
+    MarkedTransaction,
     RequireVersion,
     Set,
     Timestamped,
@@ -131,7 +132,8 @@ def may_have_parts(command: bytes, count: int) -> bool:
     """
     if len(command) < 1 + TWO.size + 2 * (count - 1):
         return False
-    return kind_of(command) is Transaction or count_pairs(command) >= count
+    is_transaction = kind_of(command) in (Transaction, MarkedTransaction)
+    return is_transaction or count_pairs(command) >= count
 
 
 def count_pairs(command: bytes) -> int:

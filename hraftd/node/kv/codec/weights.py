@@ -23,7 +23,7 @@ from hraftd.node.kv.codec.headers import (
     count_pairs,
     find_letter,
 )
-from hraftd.node.kv.commands import Batch, RenewLeases
+from hraftd.node.kv.commands import Batch, MarkedTransaction, RenewLeases
 from hraftd.node.kv.declarations import letter_of
 from hraftd.node.kv.etcd.batches import EtcdBatch
 from hraftd.node.kv.etcd.commands import EtcdCommand
@@ -49,12 +49,19 @@ _BATCH = letter_of(Batch)
 _ETCD = letter_of(EtcdCommand)
 _ETCD_BATCH = letter_of(EtcdBatch)
 _RENEWAL = letter_of(RenewLeases)
+_MARKED = letter_of(MarkedTransaction)
 
 
 class _Parts(msgspec.Struct, array_like=True):
     """The beginning of a batch or a renewal."""
 
     parts: list[msgspec.Raw]
+
+
+class _Transaction(msgspec.Struct, array_like=True):
+    tag: str
+    conditions: list[msgspec.Raw]
+    then: list[msgspec.Raw]
 
 
 class _Txn(msgspec.Struct):
@@ -76,6 +83,7 @@ class _EtcdBatch(msgspec.Struct, array_like=True):
 
 
 _decode_parts = msgspec.msgpack.Decoder(_Parts).decode
+_decode_transaction = msgspec.msgpack.Decoder(_Transaction).decode
 _decode_etcd = msgspec.msgpack.Decoder(_EtcdCommand).decode
 _decode_etcd_batch = msgspec.msgpack.Decoder(_EtcdBatch).decode
 
@@ -123,6 +131,8 @@ def _weight_of_fields(letter: bytes, fields: memoryview) -> int:
         return 1 + len(_decode_parts(fields).parts) // _WRITES_PER_UNIT
     if letter == _RENEWAL:
         return 1 + len(_decode_parts(fields).parts) // _LEASES_PER_UNIT
+    if letter == _MARKED:
+        return 1 + len(_decode_transaction(fields).then) // _OPERATIONS_PER_UNIT
     if letter in (TRANSACTION, TTL_TRANSACTION):
         # The number of operations follows the conditions, so it can be found only if
         # there are none. Otherwise their number stands in for it.

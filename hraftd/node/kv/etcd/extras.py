@@ -1,20 +1,18 @@
 """
 What a snapshot says about the past, which a node can do without.
 
-That is the past of etcd's keys, the index at which the cluster's history starts, and
-any repairs of locks that are due after a restore (:mod:`hraftd.node.kv.locks`).
+That is the past of etcd's keys, and the index at which the cluster's history starts.
 
 These items would be optional chunks (:mod:`hraftd.node.kv.snapshot`), but releases up
 to 0.7.0 refuse every unknown kind and name. So they come first among the items of kind
 R, each named ``done``. An older release takes them for the name of the last restore,
-which an empty item then clears.
+which an empty item then clears. This release does the same with the lock repairs in
+the snapshots of 2.0.0.
 """
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
-
-import msgspec
 
 from hraftd.node.kv.etcd import deletions, revisions
 from hraftd.node.kv.records import INDEX_BYTES
@@ -26,10 +24,7 @@ if TYPE_CHECKING:
 _START_MARK = b"\0history start "
 _START_FORMAT = _START_MARK + b"1\n"
 
-#: Begins the lock repairs, which follow as a MessagePack array.
-_REPAIRS_MARK = b"\0lock repairs 1\n"
-
-_MARKS = deletions.MARK, revisions.MARK, _START_MARK, _REPAIRS_MARK
+_MARKS = deletions.MARK, revisions.MARK, _START_MARK
 
 
 def _uses_etcd(state: StoreState) -> bool:
@@ -49,8 +44,6 @@ def items_of(state: StoreState) -> list[tuple[str, bytes]]:
         parts.append(history.revisions.encode())
     if state.history_start:
         parts.append(_START_FORMAT + state.history_start.to_bytes(INDEX_BYTES))
-    if state.lock_repairs:
-        parts.append(_REPAIRS_MARK + msgspec.msgpack.encode(state.lock_repairs))
     return [("done", part) for part in (*parts, b"")] if parts else []
 
 
@@ -69,5 +62,3 @@ def load(state: StoreState, found: dict[bytes, bytes]) -> None:
     history.revisions.load(found.get(revisions.MARK, b""))
     start = found.get(_START_MARK, b"").removeprefix(_START_FORMAT)
     state.history_start = int.from_bytes(start) if len(start) == INDEX_BYTES else None
-    if repairs := found.get(_REPAIRS_MARK, b"").removeprefix(_REPAIRS_MARK):
-        state.lock_repairs = msgspec.msgpack.decode(repairs, type=list[bytes])

@@ -61,6 +61,9 @@ MINIMUM = "etcd/floor"
 MINIMUM_NEEDED = "etcd/floor-needed"
 TRACKS_ALL = "changed"
 
+#: Every name that etcd's API uses begins with one of these.
+RESERVED = KEYS, LEASES, LEASED, PAUSED, CREATED, COMPACTED, MEMBERS, MINIMUM
+
 #: Sorts after every character that a name can have.
 LAST_CHARACTER = "\U0010ffff"
 

@@ -2,8 +2,8 @@
 Connects :mod:`hraftd.node.kv.etcd` to the store's state.
 
 Where this module changes the behaviour of a command that predates wire version 4, the
-change takes effect only once the cluster has reached that version. Until then, some
-members may still run hraftd 0.3.0, and all members must apply each command identically.
+change takes effect only once the cluster has reached that version. An old log must
+still replay to the same state.
 """
 
 from __future__ import annotations
@@ -158,11 +158,7 @@ def keep_live_leases(
         restored.ttl_table.clear_ttl(restored.records.remove_all(names))
         yield
     for names in leases.leased_names(EtcdState.of(live), count):
-        kept = live.records.find_all(names)
-        restored.records.update(kept)
-        restored.ttl_table.clear_ttl([*kept])
-        for name, deadline in live.ttl_table.deadlines.find_all(names).items():
-            restored.ttl_table.load(name, deadline)
+        restored.adopt_keys(live, live.records.find_all(names))
         yield
     for name, change in plan_pause(live, index, now).items():
         assert change is not None

@@ -12,8 +12,7 @@ from typing import TYPE_CHECKING
 
 from hraftd.node.kv.commands import Expire, Get, Set, Transaction
 from hraftd.node.kv.conditions import HasValue
-from hraftd.node.kv.locks import is_lock
-from hraftd.node.kv.records import versioned
+from hraftd.node.kv.records import Mark, mark_of, versioned
 from hraftd.node.kv.results import TransactionResult
 from hraftd.node.web.responses import KeysAndRanges
 
@@ -59,7 +58,7 @@ def recording_changes(
         if not isinstance(operation, Set):
             return store.record(operation.key) == found
         [(key, value)] = operation.pairs
-        is_waiter = is_lock(key, b"") and versioned(found).value == value
+        is_waiter = mark_of(found) is Mark.LOCK and versioned(found).value == value
         return is_waiter or HasValue(key, value) in conditions
 
     def record(request: Request, outcome: Written) -> bytes:

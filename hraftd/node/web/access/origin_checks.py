@@ -81,11 +81,12 @@ _PORTS = {"http": ":80", "https": ":443"}
 _METHODS = b"GET, HEAD, PUT, PATCH, POST, DELETE"
 _HEADERS = (
     b"Authorization, Content-Type, If-Match, If-None-Match, Idempotency-Key, "
-    b"Last-Event-ID, Hraftd-Cluster, Hraftd-Heartbeat, Hraftd-Since, Hraftd-If-Cluster"
+    b"Last-Event-ID, Hraftd-Cluster, Hraftd-Heartbeat, Hraftd-Since, "
+    b"Hraftd-If-Cluster, Hraftd-Ephemeral"
 )
 _READABLE = (
     b"ETag, Location, Retry-After, Hraftd-Cluster, Hraftd-Heartbeat, Hraftd-TTL, "
-    b"Hraftd-Index, Hraftd-Members, Hraftd-Fallback"
+    b"Hraftd-Ephemeral, Hraftd-Index, Hraftd-Members, Hraftd-Fallback"
 )
 
 

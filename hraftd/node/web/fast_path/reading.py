@@ -20,6 +20,7 @@ import msgspec
 
 from hraftd.node.web.access.cluster_check import IF_CLUSTER
 from hraftd.node.web.access.origin_checks import ORIGIN_HEADERS, is_from_page
+from hraftd.node.web.parsing.headers import EPHEMERAL
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -66,6 +67,7 @@ _NONE = re.compile(rb"(?!)")
 _STABLE = {
     **dict.fromkeys((*ORIGIN_HEADERS, b"Authorization"), _ANY),
     IF_CLUSTER: _ANY,
+    EPHEMERAL: _ANY,
     b"Host": re.compile(rb"(?:[\w.-]+|\[[0-9A-Fa-f:.]+\])(?::[0-9]+)?"),
     b"Connection": re.compile(rb"close|(?!.*close)[ -~]*", re.IGNORECASE),
     b"Content-Length": re.compile(rb"[0-9]{1,9}"),

@@ -17,7 +17,7 @@ from functools import cache
 from hraftd.common.parsing import READ_LEVELS
 from hraftd.node.kv.indexes import MAX_BUMPED_INDEX
 from hraftd.node.web.monitoring.probe_paths import PROBE_PATHS
-from hraftd.node.web.openapi.schemas import SCHEMAS, TTL_PATTERN, Json, ref
+from hraftd.node.web.openapi.schemas import MARK, SCHEMAS, TTL_PATTERN, Json, ref
 from hraftd.node.web.parsing.target import MAX_PAGE_KEYS
 
 _STRING: Json = {"type": "string"}
@@ -36,7 +36,11 @@ _TTL_LEFT: Json = {
     "Hraftd-TTL": {
         "description": "Seconds until the key expires; absent if it has no TTL.",
         "schema": {"type": "number"},
-    }
+    },
+    "Hraftd-Ephemeral": {
+        "description": "The key's mark; absent unless it belongs to a running program.",
+        "schema": MARK,
+    },
 }
 _FALLBACK: Json = {
     "Hraftd-Fallback": {
@@ -254,6 +258,12 @@ _PARAMETERS = {
         "Accept the backup of an unrelated cluster, even if this cluster has data.",
         _FLAG,
     ),
+    "resume_ttls": _parameter(
+        "query",
+        "resume_ttls",
+        "Give keys the time that they had left when the backup was taken.",
+        _FLAG,
+    ),
     "last_event_id": _parameter(
         "header",
         "Last-Event-ID",
@@ -308,6 +318,12 @@ _PARAMETERS = {
         "Makes retries safe: repeating a request with the same key has no further "
         "effect and returns the original response.",
         _TOKEN,
+    ),
+    "ephemeral": _parameter(
+        "header",
+        "Hraftd-Ephemeral",
+        "Mark the keys that this write sets as belonging to a running program.",
+        MARK,
     ),
     "since": _parameter(
         "header",
@@ -529,6 +545,7 @@ _PATHS: Json = {
                 "forward",
                 "redirect",
                 "since",
+                "ephemeral",
             ),
             body=_raw("Any UTF-8 text; Content-Type is ignored.", "text/plain"),
         ),
@@ -545,6 +562,7 @@ _PATHS: Json = {
                 "forward",
                 "redirect",
                 "since",
+                "ephemeral",
             ),
         ),
         "delete": _operation(
@@ -568,7 +586,7 @@ _PATHS: Json = {
             summary="Run one of two lists of operations, depending on conditions",
             response=_success("Ran"),
             errors=_WRITE_ERRORS,
-            parameters=("token", "forward", "redirect", "since"),
+            parameters=("token", "forward", "redirect", "since", "ephemeral"),
             body=_json_body("Transaction"),
         ),
     },
@@ -693,7 +711,13 @@ _PATHS: Json = {
             summary="Replace all of the cluster's data with a backup",
             response=_success("Restored"),
             errors=(409, *_BODY_ERRORS),
-            parameters=("bump_index", "allow_other_cluster", "forward", "redirect"),
+            parameters=(
+                "bump_index",
+                "allow_other_cluster",
+                "resume_ttls",
+                "forward",
+                "redirect",
+            ),
             body={"required": True, **_raw("A backup.", "application/octet-stream")},
         ),
     },

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from hraftd.common.parsing import MAX_TTL_SECONDS
-from hraftd.node.kv.records import Versioned
+from hraftd.node.kv.records import Mark, Versioned
 from hraftd.node.status import NodeStatus
 from hraftd.node.web.parsing.operations import FORMS, is_optional
 from hraftd.server.requests.error_codes import ErrorCode
@@ -81,6 +81,7 @@ _TTL: Json = {
     "pattern": TTL_PATTERN,
     "description": "Time until the key expires: seconds, or a duration such as 30m.",
 }
+MARK: Json = {"type": "string", "enum": [mark.label for mark in Mark]}
 _TTL_LEFT: Json = {
     "type": "number",
     "minimum": 0,
@@ -254,8 +255,10 @@ SCHEMAS: Json = {
                         "value": _STRING,
                         "index": _INDEX,
                         "ttl": _TTL_LEFT,
+                        "ephemeral": MARK,
                     },
                     "ttl",
+                    "ephemeral",
                 )
             ),
             "more": _FLAG,

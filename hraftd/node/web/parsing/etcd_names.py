@@ -10,11 +10,13 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from hraftd.node.kv.commands import Set, SetKeepingTTL, Transaction
+from hraftd.node.kv.declarations import keys_of
 from hraftd.node.kv.etcd.layout import (
     KEYS,
     LEASED,
     LEASES,
     LINE,
+    RESERVED,
     is_key_name,
     is_lease_name,
     split_attachment,
@@ -40,6 +42,13 @@ def check_etcd_names(write: Write | Operation) -> None:
     elif isinstance(write, Transaction):
         for operation in (*write.then, *write.otherwise):
             check_etcd_names(operation)
+
+
+def check_markable(write: Write) -> None:
+    """Raise a ``Refusal`` if a write that marks its keys may change one of etcd's."""
+    changed, _ = keys_of(write)
+    if any(key.startswith(RESERVED) for key in changed):
+        raise invalid("etcd's keys cannot be ephemeral; attach them to a lease instead")
 
 
 def _check(name: str, value: str) -> None:

@@ -22,7 +22,7 @@ import msgspec
 
 from hraftd.node.kv.commands import MAX_IDEMPOTENCY_KEY_LENGTH, is_idempotency_key
 from hraftd.node.kv.conditions import Absent, ChangedAt, Exists, NotChangedAt, holds
-from hraftd.node.kv.records import record_of
+from hraftd.node.kv.records import Mark, record_of
 from hraftd.node.web.responses import Refusal
 from hraftd.server.requests.error_codes import ErrorCode
 from hraftd.server.requests.refusals import invalid
@@ -36,6 +36,9 @@ _IF_MATCH = b"If-Match"
 _IF_NONE_MATCH = b"If-None-Match"
 _IDEMPOTENCY_KEY = b"Idempotency-Key"
 _SINCE = b"Hraftd-Since"
+EPHEMERAL = b"Hraftd-Ephemeral"
+
+_MARKS = {mark.label.encode(): mark for mark in Mark}
 
 #: The most digits of an index that always fit into 63 bits.
 _INDEX_DIGITS = 18
@@ -160,6 +163,18 @@ def parse_since(request: Request, idempotency_key: str | None) -> int | None:
     if len(values) > 1 or not values[0].isdigit() or len(values[0]) > _INDEX_DIGITS:
         raise invalid("Hraftd-Since must appear only once and be an index, such as 42")
     return int(values[0])
+
+
+def parse_mark(request: Request) -> Mark | None:
+    """
+    Return the mark for the keys that a write sets; ``None`` if they are data.
+
+    It is a header so that the nodes of 2.0.0 ignore it, and still serve the write.
+    """
+    value = _header(request, EPHEMERAL)
+    if value is not None and value not in _MARKS:
+        raise invalid("Hraftd-Ephemeral must be either lock or presence")
+    return None if value is None else _MARKS[value]
 
 
 def check_host(request: Request) -> None:

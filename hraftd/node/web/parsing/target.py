@@ -82,7 +82,7 @@ LISTS = (*FRESH, "after", "at", "cluster", "limit", "prefix")
 _MAX_INDEX = 10**18
 
 #: The query parameters of a restore.
-RESTORE = (*ELSEWHERE, "bump_index", "allow_other_cluster")
+RESTORE = (*ELSEWHERE, "bump_index", "allow_other_cluster", "resume_ttls")
 
 #: The default and the maximum number of keys in a listing.
 _PAGE_KEYS = 100

@@ -14,7 +14,7 @@ from __future__ import annotations
 import json
 from typing import TYPE_CHECKING
 
-from hraftd.node.kv.records import versioned
+from hraftd.node.kv.records import mark_of, versioned
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -38,6 +38,8 @@ def change_event(change: Change, *, is_last: bool) -> bytes:
         kind = "expire" if is_expiry else "delete"
         value = None
     data = {"key": key, "value": value, "index": index}
+    if record is not None and (mark := mark_of(record)):
+        data["ephemeral"] = mark.label
     return event_lines(kind, f"id: {index}\n" if is_last else "", data)
 
 

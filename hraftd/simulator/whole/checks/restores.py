@@ -60,22 +60,40 @@ def _results_mistake(backup: State, live: State) -> str | None:
     return None
 
 
-def restore_mistake(backup: State, steps: list[Step]) -> str | None:
+def restore_mistake(backup: State, steps: list[Step], *, resumes: bool) -> str | None:
     """
     Describe why the last step is not a restore of a backup; ``None`` if it is one.
 
     :param steps: those since the upload began. One of them carried the first chunk,
         which fixes the index and the clock that the restored keys refer to.
+    :param resumes: whether the TTLs continue from when the backup was taken.
     """
     *_, before, last = (step.state for step in steps)
     found = _without_bookkeeping(last)
     epoch = 0 if last.journal is None else last.journal.epoch
-    index = max((found.keys[key].index for key in _unleased(found)), default=epoch)
+    index = max((found.keys[key].index for key in _data(found)), default=epoch)
+    clocks = sorted({step.state.clock for step in steps})
+    if not resumes:
+        clocks = [_aged_clock(backup, before, last)]
+        if clocks[0] > last.clock:
+            return "TTLs that are longer than in the backup"
     first, *others = (
         found.difference(_restored(backup, before, last, index, clock), is_copy=True)
-        for clock in sorted({step.state.clock for step in steps})
+        for clock in clocks
     )
     return first if all(others) else None
+
+
+def _aged_clock(backup: State, live: State, last: State) -> int:
+    """
+    Return the time that the restore has taken for the backup's, by the live clock.
+
+    That depends on two machines' times of day, so any restored deadline shows it.
+    """
+    for key in _data(backup):
+        if key in backup.deadlines and key in last.deadlines and key not in live.marks:
+            return last.deadlines[key] - backup.deadlines[key] + backup.clock
+    return backup.clock - max(backup.deadlines.values(), default=backup.clock)
 
 
 def _is_leased(state: State, key: str) -> bool:
@@ -83,9 +101,13 @@ def _is_leased(state: State, key: str) -> bool:
     return is_leased and state.version >= VERSION_4
 
 
-def _unleased(state: State) -> list[str]:
+def _is_ephemeral(state: State, key: str) -> bool:
+    return key in state.marks or _is_leased(state, key)
+
+
+def _data(state: State) -> list[str]:
     keys = (key for key in state.keys if key not in _BOOKKEEPING)
-    return [key for key in keys if not _is_leased(state, key)]
+    return [key for key in keys if not _is_ephemeral(state, key)]
 
 
 def _without_bookkeeping(state: State) -> State:
@@ -95,23 +117,26 @@ def _without_bookkeeping(state: State) -> State:
 
 def _restored(backup: State, live: State, last: State, index: int, clock: int) -> State:
     """
-    Return the backup's data with new indexes and deadlines, and the live leases.
+    Return the backup's data with new indexes and deadlines, and live programs' keys.
 
     :param last: the observed result, which supplies the name and time of the restore.
     """
     keys = {}
     deadlines = {}
     metadata = {}
-    for key in _unleased(evolve(backup, version=live.version)):
+    for key in _data(evolve(backup, version=live.version)):
+        if key in backup.deadlines:
+            deadline = clock + backup.deadlines[key] - backup.clock
+            if deadline <= last.clock:
+                continue
+            deadlines[key] = deadline
         old = backup.keys[key]
         keys[key] = Versioned(old.value, index)
-        if key in backup.deadlines:
-            deadlines[key] = max(clock + backup.deadlines[key] - backup.clock, 0)
         if etcd := backup.metadata.get(key):
             is_new = etcd.create_revision == old.index
             metadata[key] = etcd._replace(create_revision=index) if is_new else etcd
     for key in live.keys:
-        if _is_leased(live, key):
+        if _is_ephemeral(live, key):
             keys[key] = live.keys[key]
             deadlines.pop(key, None)
             if key in live.deadlines:
@@ -128,4 +153,5 @@ def _restored(backup: State, live: State, last: State, index: int, clock: int) -
         backup.journal and backup.journal._replace(epoch=index),
         last.restores,
         backup.journal_data,
+        live.marks,
     )

@@ -33,6 +33,11 @@ class _Upload:
 
     contents: State
     began: float
+    resumes_ttls: bool
+
+
+def _asks_for_bump(restored: Restored) -> bool:
+    return any(not it.startswith("left out") for it in restored.warnings)
 
 
 @define(eq=False)
@@ -102,7 +107,7 @@ class Backups:
             history.awaits_warning = is_behind
             bumps = clocks.was_warned and not is_behind
             restored = await self._until_restored(bumps=bumps)
-            if restored.warnings and is_behind:
+            if _asks_for_bump(restored) and is_behind:
                 await self._until_restored(bumps=True)
             history.judge_restore()
 
@@ -116,7 +121,7 @@ class Backups:
 
     async def _attempt(self, bump_index: int) -> Restored | None:
         user = self._user
-        upload = _Upload(self._contents, self._user.now)
+        upload = _Upload(self._contents, user.now, resumes_ttls=user.rng.random() < 0.5)
         assert self._file is not None
         file = BytesIO(self._file)
         gap = user.rng.choice((0.0, 0.0, 0.2))
@@ -134,6 +139,7 @@ class Backups:
                 bump_index=bump_index,
                 # Users may have written to a cluster that has replaced the backup's.
                 allow_other_cluster=self._lost_clusters() > self._lost_before,
+                resume_ttls=upload.resumes_ttls,
                 timeout=user.rng.choice(_TIMEOUTS),
             )
         except HraftdError as error:
@@ -141,7 +147,7 @@ class Backups:
             if isinstance(error, Failed):
                 self._record_failure(upload, error)
             return None
-        self.clocks.was_warned |= bool(restored.warnings)
+        self.clocks.was_warned |= _asks_for_bump(restored)
         # If the last chunk was repeated, the index is that of the repetition.
         step = timeline.at(restored.index)
         steps = timeline.since(began)[1:]
@@ -174,7 +180,8 @@ class Backups:
         mistake = "no backup was sent"
         for upload in self._pending:
             steps = machine.timeline.since(upload.began)
-            if (found := restore_mistake(upload.contents, steps)) is None:
+            found = restore_mistake(upload.contents, steps, resumes=upload.resumes_ttls)
+            if found is None:
                 self._pending.remove(upload)
                 return
             mistake = f"it has {found}"

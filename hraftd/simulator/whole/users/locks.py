@@ -48,9 +48,6 @@ class Locks:
         history = self._cluster.history
         step = history.timeline.latest
         self._check_kept_by_restore()
-        if step.cause is Cause.RESTORE:
-            # No write can meet this state, as the check above shows.
-            return
         for name, (lock, start) in self._holders.items():
             left = 0.0
             if (deadline := step.state.deadlines.get(name)) is not None:
@@ -65,36 +62,14 @@ class Locks:
                 self._cluster.verdict.fail(Promise.LOCKS, details)
 
     def _check_kept_by_restore(self) -> None:
-        """
-        Check that the entry after a restore has the locks from before it.
-
-        Besides those, it has the backup's locks whose holders have a name. The first
-        backup from another cluster brings all of its holders and waiters along.
-        """
-        timelines = self._cluster.history.timelines
-        timeline = timelines[-1]
-        steps = timeline.steps[-3:]
-        if len(steps) < 3 or steps[1].cause is not Cause.RESTORE:
+        """Check that a restore leaves exactly the locks from before it."""
+        steps = self._cluster.history.timeline.steps[-2:]
+        if len(steps) < 2 or steps[1].cause is not Cause.RESTORE:
             return
-        before, restored, after = (
-            it.state.values((LOCKS, f"{_POOL}/")) for it in steps
-        )
-        named = {
-            key: value
-            for key, value in restored.items()
-            if "/waiting" not in key and value.partition(" ")[2]
-        }
-        was_rebuilt = any(not it.is_recovered for it in timelines[1:])
-        is_first = all(it.cause is not Cause.RESTORE for it in timeline.steps[1:-2])
-        if not (was_rebuilt and is_first):
-            allowed = [named | before]
-        elif timeline.is_recovered:
-            # The recovery may have lost the restore into the rebuilt cluster.
-            allowed = [named | before, restored | before]
-        else:
-            allowed = [restored | before]
-        # If the restore itself left the right locks, any write may follow it.
-        if restored not in allowed and after not in allowed:
+        before, after = (it.state.values((LOCKS, _POOL)) for it in steps)
+        if before:
+            self._cluster.transcript.seen["Restored under held locks"] += 1
+        if after != before:
             details = f"a restore has turned the locks {before} into {after}"
             self._cluster.verdict.fail(Promise.LOCKS, details)
 
