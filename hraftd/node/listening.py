@@ -71,6 +71,7 @@ class Listener(Service):
         self._option = option
         self._after_stop = after_stop
         self._port: IListeningPort | None = None
+        self._is_paused = False
 
     def startService(self) -> None:
         """Open the port; raise :exc:`CannotStart` if it is in use or invalid."""
@@ -96,17 +97,17 @@ class Listener(Service):
                 f"To use another address, set {self._option}"
             ) from failure.value
 
-    def postpone(self, seconds: float) -> None:
-        """Leave new connections in the port's backlog for a while, so they wait."""
-        port = self._port
+    def pause(self) -> None:
+        """Leave new connections in the port's backlog, so that they wait."""
+        if isinstance(self._port, tcp.Port):
+            self._is_paused = True
+            self._port.stopReading()
 
-        def resume(paused: tcp.Port) -> None:
-            if self._port is paused:
-                paused.startReading()
-
-        if isinstance(port, tcp.Port):
-            port.stopReading()
-            self._reactor.callLater(seconds, resume, port)
+    def resume(self) -> None:
+        """Accept connections again, unless the port has been closed."""
+        if isinstance(self._port, tcp.Port):
+            self._is_paused = False
+            self._port.startReading()
 
     async def close(self) -> None:
         """Accept the connections that are waiting, and close the port if it is open."""
@@ -114,8 +115,9 @@ class Listener(Service):
         if isinstance(port, tcp.Port) and port.connected:
             # Closing resets those connections, whose clients may have sent a request.
             # stopListening() would let more of them arrive until the next iteration.
-            port.numberAccepts = port.backlog
-            port.doRead()
+            if not self._is_paused:
+                port.numberAccepts = port.backlog
+                port.doRead()
             port.stopReading()
             port.connectionLost(connectionDone)
         elif port is not None:

@@ -95,6 +95,7 @@ class NodeParts(Struct, frozen=True, kw_only=True):
     server: RaftServer
     gateway: Gateway
     site: HttpSite
+    peers: PeerFactory
     client_ports: Sequence[Listener]
     audit_writer: LogWriter | None
     #: In the order in which they start. They stop one at a time, in reverse order.
@@ -293,6 +294,7 @@ def build_node(
         server=server,
         gateway=gateway,
         site=site,
+        peers=peers,
         client_ports=client_ports,
         audit_writer=audit_writer,
         services=[service for service in services if service is not None],

@@ -80,7 +80,7 @@ class Site(VirtualCluster):
             if event["log_level"] >= LogLevel.warn and self.world.current:
                 self.warnings[self.world.current.name].append(formatEvent(event))
 
-        def probe(server):
+        def probe(server, spelling):
             if server.id not in self.nodes:
                 return None
             return RunningMember.from_status(

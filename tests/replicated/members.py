@@ -53,7 +53,8 @@ class Members:
 
 
 @pytest.fixture
-def members(tmp_path, caplog):
+def members(tmp_path, caplog, monkeypatch):
+    monkeypatch.setattr("hraftd.node.node.CLAIM_WAIT_SECONDS", 0)
     with ExitStack() as stack:
         yield Members(tmp_path, stack, caplog)
 
