@@ -219,11 +219,12 @@ WHOLE_MUTANTS = (
     _bug(
         "a listing takes its index before it waits for the read barrier",
         "node.web.routes.keys",
-        "            await freshness.wait().as_deferred()\n"
+        "            await wait_until_fresh(request, freshness).as_deferred()\n"
         "            body = self._list(request, requested)\n",
         "            index = self._gateway.applied_index\n"
-        "            await freshness.wait().as_deferred()\n"
-        "            body = keys_listed(request, index, self._page(requested), None)\n",
+        "            await wait_until_fresh(request, freshness).as_deferred()\n"
+        "            listing = self._page(requested)\n"
+        "            body = keys_listed(request, index, listing, None, None)\n",
     ),
     _bug(
         "a read-only etcd transaction is served from local state",

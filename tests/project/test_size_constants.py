@@ -38,6 +38,7 @@ NOT_TUNED = {
         node.kv.indexes.MAX_BUMPED_INDEX
         node.kv.indexes.MAY_BE_LOST
         node.kv.indexes._TOO_LONG_FOR_LUA
+        node.kv.listings._NEVER
         node.kv.state.SAME_DEADLINE
         server.identity.cluster_ids.IMPORT_TERM
         server.monitoring.replica_checks._MODULUS
