@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 from attrs import frozen
 
-from hraftd.cli.config_files.stored import is_setting, read_keys
+from hraftd.cli.config_files.stored import is_ephemeral, is_setting, read_keys
 from hraftd.cli.config_files.tree import InvalidFile, quoted
 from hraftd.client import Absent, ChangedAt, Delete, Set
 from hraftd.client.transactions import as_body
@@ -131,7 +131,7 @@ async def _read_prefix(
     async for item in client.items(prefix, level="linearizable"):
         if item.key in values or (is_setting(item) and not is_excluded(item.key)):
             stored[item.key] = item
-        elif item.ephemeral is None and not is_excluded(item.key):
+        elif not (is_ephemeral(item) or is_excluded(item.key)):
             overrides.append(item.key)
         if len(stored) - len(values) > _LIMITS.max_operations:
             raise TooManyChanges

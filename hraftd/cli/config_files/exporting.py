@@ -52,7 +52,8 @@ async def export_keys(client: Client, options: Namespace, screen: Screen) -> int
         screen.exact(f"{end}\n" if exported else "{}\n")
     if left_out:
         screen.error(
-            f"hraftd export: left out {count_keys(left_out)} with a TTL or of a lock"
+            f"hraftd export: left out {count_keys(left_out)} with a TTL, a lease or a "
+            "lock"
         )
     if not (exported or options.allow_empty):
         raise CommandError(

@@ -9,6 +9,7 @@ from operator import itemgetter
 from typing import TYPE_CHECKING
 
 from hraftd.client import NotAllowed
+from hraftd.node.kv.etcd.layout import LEASED, LEASES, KeyValue, is_key_name
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -20,9 +21,16 @@ _LAST_BEFORE_SURROGATES = "\ud7ff"
 _FIRST_AFTER_SURROGATES = "\ue000"
 
 
+def is_ephemeral(item: Item) -> bool:
+    """Return whether a key belongs to a running program, by its mark or its lease."""
+    if is_key_name(item.key):
+        return KeyValue.read(item.key, (item.index, item.value.encode())).lease != 0
+    return item.ephemeral is not None or item.key.startswith((LEASES, LEASED))
+
+
 def is_setting(item: Item) -> bool:
-    """Return whether a key is permanent, and does not belong to a running program."""
-    return item.ttl is None and item.ephemeral is None
+    """Return whether a key is neither ephemeral nor has a TTL."""
+    return item.ttl is None and not is_ephemeral(item)
 
 
 def _common_prefix(keys: list[str]) -> str:
