@@ -344,6 +344,18 @@ WHOLE_MUTANTS = (
         "for number in range(limit + 1))",
     ),
     _bug(
+        "a read falls back to the node's own copy without saying so",
+        "node.web.fresh_reads",
+        'reply.setHeader(b"Hraftd-Fallback", b"local")',
+        "pass",
+    ),
+    _bug(
+        "a listing overlooks a removal that the undo log has dropped",
+        "node.kv.listings",
+        "if forgotten and removals.may_include(prefix, after, forgotten):",
+        "if False:",
+    ),
+    _bug(
         "a client that names no level reads locally",
         "client.failover.retry",
         'checked_level(level) or "linearizable"',
