@@ -198,14 +198,13 @@ def _already_voter(problem: problems.AlreadyVoter) -> str:
         how = f"hraftd remove --endpoint CLIENT_URL {me}"
         if problem.is_unstarted:
             how += " -- or, if it never ran, use --initial-cluster-state new"
+    elif problem.is_secure:
+        how = f"hraftd remove --secure DIR --endpoint {problem.target} {me}"
     else:
-        path = f"/nodes/{quote(me, safe='')}?forward"
-        how = f"curl -XDELETE 'http://{problem.target}{path}'"
-        if problem.is_secure:
-            how = f"hraftd remove --secure DIR --endpoint {problem.target} {me}"
-        how += (
-            " -- or use a different --id and different addresses, with an empty data "
-            "directory"
+        how = (
+            f"curl -XDELETE 'http://{problem.target}/nodes/{quote(me, safe='')}"
+            "?forward' -- or use a different --id and different addresses, with an "
+            "empty data directory"
         )
     caveat = ""
     if problem.leaderless_member is not None:

@@ -234,7 +234,7 @@ def test_remove_a_secure_voter_that_has_lost_its_data(
 ) -> None:
     first, second, last = hosts.cluster(options=("--secure", str(secure)))
     advice = last.empty().start().logs("Remove the old member first")
-    assert f"with: hraftd remove --secure DIR --endpoint {first.http} c " in advice
+    assert advice.endswith(f": hraftd remove --secure DIR --endpoint {first.http} c")
     assert "http://" not in advice
     hosts.change(first, "DELETE", "/nodes/c")
     hosts.until_healthy(first, second, last)
