@@ -49,8 +49,12 @@ def test_silent_callers_extend_the_wait_by_one_handshake_at_most(hosts, has_call
     hosts.write(node, k="v")
 
 
-def test_node_with_data_does_not_wait(hosts):
-    [node] = hosts.cluster("a")
+def test_restarted_node_waits_only_until_its_first_write(hosts):
+    node = hosts.new("a")
+    for _ in range(3):
+        assert not start_listening(node).called
+        let_pass(hosts, 5)
+    hosts.write(node, k="v")
     assert start_listening(node).called
 
 
