@@ -40,6 +40,7 @@ from hraftd.client.transport.auth import certificate_options
 from hraftd.client.transport.transport_errors import lacks_tls
 from hraftd.common.addresses import split_https
 from hraftd.common.causes import Cause
+from hraftd.common.environment import follows_replacement
 from hraftd.common.prefixes import complete_prefix
 
 if TYPE_CHECKING:
@@ -90,6 +91,7 @@ def new_client(
             timeout=options.timeout,
             agent=agent,
             wait_for_nodes=False,
+            follow_replacement=follows_replacement(os.environ),
             **access,
         )
     except ValueError as error:

@@ -290,6 +290,8 @@ class DevCluster:
         security = self.nodes.security
         first, *others = nodes.plans
         settings = {"HRAFTD_ENDPOINTS": ",".join(plan.http for plan in nodes.plans)}
+        # The next run creates another cluster at the same addresses.
+        settings["HRAFTD_FOLLOW_REPLACEMENT"] = "on"
         curl = "curl"
         scheme = ""
         if security is not None:

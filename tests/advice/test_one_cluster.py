@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import gc
+from io import BytesIO
 from random import Random
 
 import pytest
@@ -21,13 +23,15 @@ CLAIMED = "Was it started in the wrong folder?"
 class Program:
     """A running program with one client."""
 
-    def __init__(self, hosts, *nodes):
+    def __init__(self, hosts, *nodes, **options):
         self._hosts = hosts
         self.ip = hosts.new_ip()
         self._reactor = hosts.new_reactor(self.ip)
-        addresses = [node.http for node in nodes]
+        addresses = [getattr(node, "http", node) for node in nodes]
         with self._reactor.program.running():
-            self.client = Client(addresses, reactor=self._reactor, rng=Random(0))
+            self.client = Client(
+                addresses, reactor=self._reactor, rng=Random(0), **options
+            )
 
     def call(self, function):
         """Return the result of a call, or its exception."""
@@ -166,16 +170,113 @@ def test_error_names_the_address_that_belongs_to_another_cluster(hosts):
     assert Program(hosts, a, x).read() == "1"
 
 
-@pytest.mark.parametrize("given", ["abc", "cba", "b"])
-def test_running_program_follows_a_rebuilt_cluster(hosts, given):
+def rebuild(hosts, *nodes):
+    """Replace a cluster with an empty one."""
+    for node in nodes:
+        node.empty()
+    hosts.until_members(*(node.start() for node in nodes))
+
+
+def take_backup(hosts, node):
+    file = BytesIO()
+    Program(hosts, node).call(lambda it: it.backup(file.write))
+    return file.getvalue()
+
+
+def restore(hosts, node, backup):
+    read = BytesIO(backup).read
+    restored = Program(hosts, node).call(
+        lambda it: it.restore(read, allow_other_cluster=True)
+    )
+    assert restored.keys
+
+
+def start_staging(hosts, production, node_id="x"):
+    [staging] = hosts.cluster(node_id)
+    restore(hosts, staging, take_backup(hosts, production))
+    hosts.write(staging, kept="staging")
+    return staging
+
+
+@pytest.mark.parametrize("given", ["abc", "b"])
+def test_program_moves_to_a_rebuilt_cluster_only_once_it_is_restored(hosts, given):
     nodes = {node.id: node for node in hosts.cluster()}
     program = Program(hosts, *(nodes[name] for name in given))
+    mirror = program.call(lambda it: it.mirror("k").start())
+    backup = take_backup(hosts, nodes["a"])
+    rebuild(hosts, *nodes.values())
+    hosts.write(nodes["a"], kept="unrelated")
+    error = program.call(lambda it: it.set("k", "lost"))
+    assert (type(error), error.code) == (Unavailable, "wrong_cluster")
+    assert "restore its backup" in str(error)
+    waiting = program.call(lambda _: mirror.wait_for(1, timeout=3))
+    assert isinstance(waiting, Unavailable)
+    assert (dict(mirror), mirror.is_current) == ({"kept": "1"}, False)
+    restore(hosts, nodes["a"], backup)
+    program.call(lambda it: it.set("k", "new"))
+    hosts.until(lambda: mirror.is_current and "k" in mirror, "the mirror follows")
+    assert dict(mirror) == {"kept": "1", "k": "new"}
+
+
+def test_program_can_ask_to_follow_any_replacement(hosts):
+    nodes = hosts.cluster()
+    program = Program(hosts, *nodes, follow_replacement=True)
     program.call(lambda it: it.set("k", "old"))
-    for node in nodes.values():
-        node.empty()
-    hosts.until_members(*(node.start() for node in nodes.values()))
+    rebuild(hosts, *nodes)
     program.call(lambda it: it.set("k", "new"))
     assert (program.read("k"), program.read("kept")) == ("new", None)
+
+
+def test_mirror_that_started_from_its_cache_ignores_an_empty_cluster(hosts):
+    [a] = hosts.cluster("a")
+    cache = hosts.directory / "cache"
+    backup = take_backup(hosts, a)
+    first = Program(hosts, a)
+    first.call(lambda it: it.mirror(cache=cache).start())
+    first.call(lambda it: it.close())
+    a.empty()
+    mirror = Program(hosts, a).call(lambda it: it.mirror(cache=cache).start())
+    hosts.until_members(a.start())
+    let_pass(hosts, 15)
+    assert (mirror["kept"], mirror.is_current) == ("1", False)
+    restore(hosts, a, backup)
+    hosts.until(lambda: mirror.is_current, "the mirror follows")
+
+
+@pytest.mark.parametrize("follows", [False, True])
+def test_program_stays_while_a_member_that_it_was_not_given_answers(hosts, follows):
+    a, b, c = hosts.cluster()
+    staging = start_staging(hosts, a)
+    program = Program(hosts, a, staging, follow_replacement=follows)
+    program.read()
+    a.kill()
+    b.kill()
+    for _ in range(2):
+        assert program.read().code == "wrong_cluster"
+    c.kill()
+    assert program.read() == "staging"
+
+
+def test_program_never_moves_to_the_source_of_its_cluster_or_to_a_sibling(hosts):
+    [production] = hosts.cluster("a")
+    staging, sibling = (start_staging(hosts, production, name) for name in "xy")
+    program = Program(hosts, staging, production, sibling)
+    program.read()
+    staging.kill()
+    assert program.read().code == "wrong_cluster"
+
+
+def test_program_returns_to_its_cluster_after_a_power_cut(hosts):
+    a, b, c = hosts.cluster()
+    program = Program(hosts, a, b, c)
+    program.read()
+    b.kill()
+    c.kill()
+    hosts.until_members(a.empty().start())
+    assert isinstance(program.call(lambda it: it.set("kept", "lost")), Unavailable)
+    b.start()
+    c.start()
+    assert program.read() == "1"
 
 
 def cut_off(hosts, program, *nodes):
@@ -202,36 +303,62 @@ def test_program_does_not_move_to_a_lone_node_while_its_cluster_is_cut_off(hosts
     assert program.read() == "1"
 
 
-def test_running_program_follows_a_cluster_rebuilt_beside_a_silent_machine(hosts):
+@pytest.mark.parametrize("timeout", [1, 10])
+def test_program_moves_beside_a_silent_machine_whatever_its_timeout(hosts, timeout):
     a, b, c = hosts.cluster()
-    program = Program(hosts, a, b, c)
+    program = Program(hosts, a, b, c, timeout=timeout)
     program.read()
+    backup = take_backup(hosts, a)
     cut_off(hosts, program, c)
-    b.empty()
-    hosts.until_members(a.empty().start(), b.start())
-    hosts.write(a, kept="new")
-    assert program.read() == "new"
+    rebuild(hosts, a, b)
+    restore(hosts, a, backup)
+    # Any calls that last as long as one with the default timeout are enough.
+    assert [program.read() for _ in range(10 // timeout)][-1] == "1"
 
 
-@pytest.mark.parametrize("first_call", ["read", "watch"])
-def test_running_program_follows_a_cluster_rebuilt_without_its_node(hosts, first_call):
-    a, b, c = hosts.cluster()
-    program = Program(hosts, a, b, c)
-    if first_call == "read":
-        program.read()
-    else:
-        program.call(lambda it: it.watch().__aenter__()).close()
+def test_client_can_close_while_it_waits_for_a_silent_machine(hosts):
+    [a] = hosts.cluster("a")
+    program = Program(hosts, a, start_staging(hosts, a))
+    program.read()
+    cut_off(hosts, program, a)
+    assert program.read(timeout=2).code == "wrong_cluster"
+    program.call(lambda it: it.close())
+    let_pass(hosts, 10)
+    gc.collect()
+    assert not hosts.exceptions
+
+
+@pytest.mark.parametrize("delay", [0, 0.7])
+def test_program_follows_a_name_to_a_restored_cluster_at_any_distance(hosts, delay):
+    [a] = hosts.cluster("a")
+    restored = start_staging(hosts, a)
+    hosts.network.names["store"] = [a.ip]
+    program = Program(hosts, "store:11000")
+    for node in a, restored:
+        hosts.network.delays[program.ip, node.ip] = delay
+        hosts.network.delays[node.ip, program.ip] = delay
+    assert program.read() == "1"
+    hosts.network.names["store"] = [restored.ip]
+    a.start()
+    assert program.read().code == "wrong_cluster"
     a.kill()
-    c.empty().join = [b]
-    b.empty().join = ()
-    hosts.until_members(b.start(), c.start())
-    hosts.write(b, kept="second")
-    assert program.read() == "second"
-    # The successor has named its own members too.
-    b.kill()
-    c.empty().join = ()
-    hosts.write(c.start(), kept="third")
-    assert program.read() == "third"
+    let_pass(hosts, 2)
+    assert "staging" in (program.read(), program.read())
+
+
+def test_program_finds_its_cluster_among_the_addresses_of_one_name(hosts):
+    [a] = hosts.cluster("a")
+    staging = start_staging(hosts, a)
+    hosts.network.names["store"] = [a.ip]
+    program = Program(hosts, "store:11000")
+    program.read()
+    # As if the members advertised addresses that the program cannot reach.
+    program.client._session.endpoints.pin.addresses.clear()
+    hosts.network.names["store"] = [staging.ip, a.ip]
+    a.start()
+    for _ in range(3):
+        assert program.read() == "1"
+        let_pass(hosts, 5)
 
 
 def test_running_program_follows_a_recovery_at_an_address_that_it_has_never_used(hosts):

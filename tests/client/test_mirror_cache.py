@@ -290,7 +290,7 @@ def test_run_as_root_leaves_the_application_its_cache(users):
                 save(path, str(uid), A)
         for uid in users:
             with as_user(uid):
-                [(_, keys)] = CacheFiles(path, "k", [A]).usable({}, {})
+                [(_, _, keys)] = CacheFiles(path, "k", [A]).usable({}, {})
             assert keys == {"k": str(uid)}
 
 

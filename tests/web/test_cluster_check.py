@@ -1,4 +1,4 @@
-"""Who learns the members' addresses by sending ``Hraftd-If-Cluster``."""
+"""What a node with users tells a client that sends ``Hraftd-If-Cluster``."""
 
 from __future__ import annotations
 
@@ -26,3 +26,12 @@ def test_only_an_authenticated_user_learns_the_members(
     answer = nodes.ask(line, user, "", f"Hraftd-If-Cluster: {cluster}")
     [member] = nodes.nodes[0].server.configuration.servers
     assert answer.headers.get("Hraftd-Members") == (member.http if is_told else None)
+
+
+@pytest.mark.parametrize("user", ["app", None])
+@pytest.mark.parametrize("is_ours", [True, False])
+def test_only_the_clients_own_cluster_denies_access(user, is_ours):
+    nodes = SecureNodes(app="write:app/")
+    cluster = nodes.nodes[0].server.cluster_id if is_ours else "another"
+    answer = nodes.ask("GET /key/secret", user, "", f"Hraftd-If-Cluster: {cluster}")
+    assert answer.code in ((401, 403) if is_ours else (409,))

@@ -187,12 +187,15 @@ class Root(Resource):
     def _dispatch(self, request: Request) -> int:
         try:
             permissions = self._context.access.permissions
-            # An upload checks etcd's users itself, since it has to wait for them.
-            if permissions is not None and not (
-                request.upload and permissions.users.is_replicated
-            ):
-                permissions.check(request)
-            check_cluster(request, self._context)
+            try:
+                # An upload checks etcd's users itself, since it has to wait for them.
+                if permissions is not None and not (
+                    request.upload and permissions.users.is_replicated
+                ):
+                    permissions.check(request)
+            finally:
+                # A client must not take another cluster's denial for its own cluster's.
+                check_cluster(request, self._context)
             check_body_headers(request)
             check_no_form(request, request.content.read(FORM_BYTES))
             request.content.seek(0)

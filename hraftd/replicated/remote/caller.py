@@ -64,6 +64,7 @@ class _ClientOptions(TypedDict, total=False):
     level: _Level
     timeout: Duration
     wait_for_nodes: bool
+    follow_replacement: bool
     ca: str | Path | None
     user: str | None
     secure: str | Path | None
@@ -223,9 +224,9 @@ class Remote[State](_BaseRemote[State]):
 
         :param cls: the replicated class.
         :param endpoints: the HTTP addresses of the members.
-        :param options: ``timeout``, ``wait_for_nodes``, ``ca``, ``user`` and
-            ``secure``, as for :class:`hraftd.client.Client`. With ``level="local"``,
-            queries need no majority, but may be stale.
+        :param options: ``timeout``, ``wait_for_nodes``, ``follow_replacement``,
+            ``ca``, ``user`` and ``secure``, as for :class:`hraftd.client.Client`. With
+            ``level="local"``, queries need no majority, but may be stale.
         :raises TypeError: if the class does not accept remote calls.
         """
         super().__init__(cls, options)

@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from pathlib import Path
     from random import Random
 
+    from hraftd.client.failover.cluster_pin import ClusterPin
     from hraftd.common.steps import CallLater
     from hraftd.simulator.whole.checks.promises import Verdict
     from hraftd.simulator.whole.machines import NodeOptions
@@ -75,6 +76,8 @@ class Cluster:
     removed_hosts: set[str] = field(factory=set, init=False)
     #: The programs of the users and of the operator.
     clients: list[Program] = field(factory=list)
+    #: The cluster that each user's client has chosen, by the name of the user.
+    pins: list[tuple[str, ClusterPin]] = field(factory=list)
     #: The one of them that has last asked to renew a lock, until it has a response.
     renewing: Program | None = None
     #: Whether the cluster would survive the loss of one member's disk.

@@ -44,6 +44,12 @@ def is_related(header: BackupHeader, cluster_id: str, store: KeyValueStore) -> b
     return _origin_of(header.cluster) in (_origin_of(cluster_id), *store.origins)
 
 
+def was_restored_from(other_id: str, cluster_id: str, store: KeyValueStore) -> bool:
+    """Return whether this cluster's data comes from a backup of a separate cluster."""
+    origin = _origin_of(other_id)
+    return origin != _origin_of(cluster_id) and origin in store.origins
+
+
 def origins_after(
     header: BackupHeader, cluster_id: str, store: KeyValueStore
 ) -> tuple[str, ...]:

@@ -1,7 +1,8 @@
 """
 The header ``Hraftd-If-Cluster``, with which a client avoids any cluster but its own.
 
-:mod:`hraftd.client.failover.cluster_pin` is the other side.
+:mod:`hraftd.client.failover.cluster_pin` is the other side. A refusal says whether this
+cluster descends from the client's, which decides whether the client moves to it.
 """
 
 from __future__ import annotations
@@ -9,6 +10,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 from urllib.parse import quote
 
+from hraftd.node.gateway.backups.origin import was_restored_from
 from hraftd.server.identity.cluster_ids import missed_recovery
 from hraftd.server.identity.other_clusters import is_another
 from hraftd.server.requests.error_codes import ErrorCode
@@ -52,6 +54,7 @@ def check_cluster(request: Request, context: SiteContext) -> None:
             "client if it should use this cluster instead",
             cluster=offered,
             recovered=missed_recovery(expected, ours),
+            restored=was_restored_from(expected, ours, context.gateway.store),
         )
 
 

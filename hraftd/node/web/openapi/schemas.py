@@ -120,6 +120,7 @@ _REASON: Json = {"reason": {**_STRING, "description": "How the leadership was lo
 _WRONG_CLUSTER: Json = {
     "cluster": {"type": ["string", "null"]},
     "recovered": {"type": "boolean"},
+    "restored": {"type": "boolean"},
 }
 _CAUSE: Json = {"cause": {**_STRING, "description": "Refines the code of some 503s."}}
 _TOO_OLD: Json = {

@@ -61,6 +61,11 @@ class Backups:
         """Take a backup unless there is one; return whether there is one then."""
         return self._file is not None or await self.take()
 
+    async def ensure_own(self) -> bool:
+        """Like :meth:`ensure`, but replace the backup of a cluster that was lost."""
+        is_own = self._lost_clusters() == self._lost_before
+        return await (self.ensure() if is_own else self.take())
+
     async def take(self) -> bool:
         """Try to take a backup, and return whether that worked."""
         user = self._user

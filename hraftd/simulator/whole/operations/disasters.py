@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 from attrs import evolve
 
 from hraftd.client.errors import HraftdError, Refused
+from hraftd.client.failover.cluster_pin import ANY, ClusterPin
 from hraftd.node.recovery import stopped_node
 from hraftd.simulator.whole.checks.promises import Promise
 from hraftd.simulator.whole.checks.recoveries import recovered_state, saved_state
@@ -58,11 +59,15 @@ class Disasters:
             await self._user.sleep(self._rng.uniform(0, 0.4))
 
     async def replace_cluster(self) -> bool:
-        if not await self._backups.ensure():
+        # Running programs follow only a cluster that has their own cluster's backup.
+        if not await self._backups.ensure_own():
             return False
         async with self._upkeep.working_on(None):
             members = await self._lose_all_members()
             self._cluster.history.begin_timeline(None)
+            # Each of the operator's commands is a new program.
+            self._user.client._session.endpoints.pin.inherit(ClusterPin())
+            running = [it for it in self._cluster.pins if it[1].cluster != ANY]
             for machine in members:
                 machine.wipe()
             is_early = makes_slip(self._user, "restores before all have joined")
@@ -71,8 +76,13 @@ class Disasters:
             self._cluster.is_redundant = False
             self._cluster.set_members(members)
             await self._upkeep.start(members[count:])
-            # Clients are already writing to the empty cluster.
+            # New clients are already writing to the empty cluster.
             await self._user.sleep(self._rng.choice((0.0, 0.0, 2.0)))
+            empty = {it.cluster_id for it in map(server_of, members) if it is not None}
+            for name, pin in running:
+                if pin.cluster in empty:
+                    details = f"{name} has moved to a cluster before its restore"
+                    self._user.verdict.fail(Promise.OPERATIONS, details)
             await self._backups.restore_into_new_cluster(members)
             await self._upkeep.until_whole()
         return True

@@ -84,6 +84,7 @@ class User:
         own_rng = Random(rng.getrandbits(64))
         self.client = Client(endpoints, reactor=reactor, timeout=TIMEOUT, rng=own_rng)
         self.client._session.page_keys = own_rng.choice((1000, 2))
+        cluster.pins.append((name, self.client._session.endpoints.pin))
         after(self.client, "_renew", self._renewing)
 
     def _renewing[T](self, renewal: Deferred[T]) -> Deferred[T]:
