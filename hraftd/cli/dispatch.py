@@ -264,8 +264,9 @@ _OUTAGE_ADVICE = (
 )
 
 _HOW_TO_USE_TLS = (
-    "set HRAFTD_CA=ca.pem and HRAFTD_USER=NAME:PASSWORD, which you get from the "
-    "cluster's administrator. If you are the administrator, use --secure DIR"
+    "set HRAFTD_CA=ca.pem and HRAFTD_USER=NAME:PASSWORD (or HRAFTD_CLIENT_CERT and "
+    "HRAFTD_CLIENT_KEY), which you get from the cluster's administrator. If you have "
+    "its security directory, use --secure DIR instead"
 )
 
 _WITHOUT_TLS = (
