@@ -76,12 +76,12 @@ def test_only_a_listing_shows_that_all_slots_are_held():
     request, holder = Request(SLOTS), VersionedValue("another", 1)
     request.prepare()
     request.find(OWN_LIMITS)
-    assert request.result_of(request.slots.is_conclusive(holder, 1))
+    assert request.result_of(request.slots.is_conclusive(holder, 1, is_last=False))
     # A slot may have been released between the listing and the attempt.
     assert request.slots.as_of(request.index + 5) == request.index
     suggest(request.slots)
     request.prepare()
-    assert not request.result_of(request.slots.is_conclusive(holder, 1))
+    assert not request.result_of(request.slots.is_conclusive(holder, 1, is_last=False))
 
 
 def test_request_that_has_listed_nothing_watches_from_its_attempt():

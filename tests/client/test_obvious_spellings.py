@@ -68,10 +68,8 @@ def test_renewal_reports_that_the_lock_was_overwritten(overwrite):
         leave(world, lock)
 
 
-@pytest.mark.parametrize(
-    ("value", "wait"),
-    [("1 or more", 0), ("1 or more", None), (f"{'0' * 32} a former holder", None)],
-)
+@pytest.mark.parametrize("value", ["1 or more", f"{'0' * 32}  output of md5sum"])
+@pytest.mark.parametrize("wait", [0, 0.001, None])
 def test_lock_on_a_permanent_key_is_refused(value, wait):
     world = RealWorld()
     world.result_of(world.other.set("counter", value))
