@@ -305,7 +305,7 @@ def test_backup_with_an_unreadable_header_is_kept_until_it_is_moved_away(
     file.write_bytes(old := _backup_from(shell, file, "lost").replace(*change, 1))
     refused = shell.run(f"backup {file} --force")
     assert (refused.status, file.read_bytes()) == (FAILED, old)
-    assert "move it away and run this command again" in refused.err
+    assert "move it away and back up again" in refused.err
     file.rename(tmp_path / "old")
     assert shell.run(f"backup {file} --force").status == 0
 

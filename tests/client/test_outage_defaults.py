@@ -1,10 +1,11 @@
 """An outage harms neither a backup file nor a server that starts during it."""
 
 import os
+from functools import partial
 
 import pytest
 
-from hraftd import Client, Unavailable
+from hraftd import Client, Refused, Unavailable
 from tests.client.real_world import RealWorld, leave, take
 
 TTL = 3
@@ -24,6 +25,37 @@ def test_backup_replaces_its_file_only_when_complete(address, tmp_path):
     with pytest.raises(Unavailable):
         world.result_of(world.client.backup(str(path)))
     assert [it.read_bytes() for it in tmp_path.iterdir()] == [good]
+
+
+def test_backup_of_another_cluster_is_kept(address, tmp_path):
+    path = tmp_path / "daily.backup"
+    with Client(address) as client:
+        client.backup(path)
+        client.backup(path)
+        ours = client.status()["cluster"].encode()
+        path.write_bytes(old := path.read_bytes().replace(ours, b"lost", 1))
+        with pytest.raises(Refused, match="is a backup of cluster lost"):
+            client.backup(path)
+    assert [it.read_bytes() for it in tmp_path.iterdir()] == [old]
+
+
+@pytest.mark.skipif(os.name == "nt", reason="needs named pipes")
+def test_backup_does_not_replace_a_pipe_with_a_file(tmp_path):
+    os.mkfifo(pipe := tmp_path / "pipe")
+    world = RealWorld()
+    with pytest.raises(ValueError, match="cannot be used as a backup file"):
+        world.result_of(world.client.backup(pipe))
+    assert pipe.is_fifo()
+
+
+def test_blocking_client_refuses_callbacks_that_it_would_never_run(address):
+    async def callback(_):
+        pass
+
+    with Client(address) as client:
+        for method in client.backup, client.restore, partial(client.update, "key"):
+            with pytest.raises(TypeError, match="AsyncClient"):
+                method(callback)
 
 
 def test_presence_that_is_not_required_is_set_after_the_outage(caplog):

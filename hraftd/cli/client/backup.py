@@ -8,24 +8,19 @@ show a progress bar.
 from __future__ import annotations
 
 import os
-import re
 import sys
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from pathlib import Path
-from secrets import token_hex
 from typing import TYPE_CHECKING, cast
 
-from hraftd.cli.client.survey import are_unrelated
 from hraftd.cli.exit_codes import DONE, FAILED, USAGE, CommandError
 from hraftd.cli.output import count_keys, writing
+from hraftd.client.backup_files import MAGIC, replacing_backup
 from hraftd.common.paths import exists, is_dir, is_file
 from hraftd.node.gateway.backups.backup_file import (
     BEGINNING_BYTES,
-    BackupDamaged,
-    BackupReader,
     keys_in,
 )
-from hraftd.security.private_files import replacing
 
 if TYPE_CHECKING:
     from argparse import Namespace
@@ -36,16 +31,11 @@ if TYPE_CHECKING:
     from hraftd.cli.output import Screen
     from hraftd.client import Client
 
-#: The first bytes of a backup, which are followed by its version and a line break, and
-#: the number of bytes to inspect.
-_BACKUP = b"hraftd backup "
-HEADER_BYTES = len(_BACKUP) + 4
+#: The number of bytes to inspect, which include a backup's version.
+HEADER_BYTES = len(MAGIC) + 4
 
 #: The magic number of a gzip file.
 _GZIP = b"\x1f\x8b"
-
-#: A temporary file that has not changed for this many seconds is not being written.
-_ABANDONED_SECONDS = 3600
 
 
 def check_backup(options: Namespace, screen: Screen) -> None:
@@ -123,12 +113,12 @@ def check_header(name: str, header: bytes) -> None:
             return
         case _ if header.startswith(_GZIP):
             reason = "is compressed; decompress it first"
-        case _ if header.startswith(_BACKUP) and b"\r\n" in header:
+        case _ if header.startswith(MAGIC) and b"\r\n" in header:
             reason = (
                 "was corrupted by a program that treated it as text, such as "
                 "PowerShell's > redirection; create backups with: hraftd backup FILE"
             )
-        case _ if not header.startswith(_BACKUP):
+        case _ if not header.startswith(MAGIC):
             reason = "is not a hraftd backup"
         case _:
             return
@@ -192,10 +182,8 @@ async def backup(client: Client, options: Namespace, screen: Screen) -> int:
         return DONE
     path = Path(options.file)
     try:
-        with replacing(path, f".{token_hex(4)}.part") as file:
-            _delete_abandoned_parts(path, now=os.fstat(file.fileno()).st_mtime)
+        with replacing_backup(path) as file:
             size, beginning = await _download(client, options, screen, file)
-            _keep_other_clusters_backup(path, _cluster_in(beginning))
     except OSError as error:
         raise CommandError(
             FAILED, f"{path}: {error.strerror}; no backup was written"
@@ -206,47 +194,6 @@ async def backup(client: Client, options: Namespace, screen: Screen) -> int:
     else:
         screen.line(f"{_describe(size, keys)} in {path}")
     return DONE
-
-
-def _delete_abandoned_parts(path: Path, now: float) -> None:
-    """Delete the temporary files that killed backups to this path have left."""
-    name = re.compile(re.escape(path.name) + r"(\.[0-9a-f]{8})?\.part")
-    with suppress(OSError):
-        for part in path.parent.glob("*.part"):
-            age = now - part.lstat().st_mtime
-            if name.fullmatch(part.name) and age > _ABANDONED_SECONDS:
-                part.unlink()
-
-
-def _cluster_in(beginning: bytes) -> str | None:
-    """Return the cluster that a backup is from; ``None`` if it has no valid header."""
-    reader = BackupReader()
-    with suppress(BackupDamaged):
-        reader.feed(beginning)
-    return None if reader.header is None else reader.header.cluster
-
-
-def _keep_other_clusters_backup(path: Path, new: str | None) -> None:
-    """Refuse to replace a backup that is, or may be, from an unrelated cluster."""
-    beginning = b""
-    with suppress(FileNotFoundError), path.open("rb") as file:
-        beginning = file.read(BEGINNING_BYTES)
-    old = _cluster_in(beginning)
-    if old is None and beginning.startswith(_BACKUP):
-        raise CommandError(
-            FAILED,
-            f"{path} may be a backup of another cluster, since its header is damaged "
-            "or from a newer hraftd, so no backup was written; move it away and run "
-            "this command again",
-        )
-    if are_unrelated(old, new):
-        raise CommandError(
-            FAILED,
-            f"{path} is a backup of cluster {old}, but the node is in cluster {new}, "
-            "so no backup was written; if that cluster has replaced the old one, as "
-            "after a restore, move the old backups away and run this command again; "
-            "otherwise the node may have lost its data, so see hraftd status",
-        )
 
 
 def _describe(size: int, keys: int | None) -> str:
