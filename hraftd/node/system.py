@@ -17,6 +17,7 @@ from attrs import field, frozen
 from hraftd.common.tuning import DEFAULT_TUNING, Tuning
 from hraftd.node.kv.store import KeyValueStore
 from hraftd.node.resources.memory import MemoryLimit, memory_limit
+from hraftd.peers.hello import WIRE_VERSION
 from hraftd.storage.sqlite_storage import SqliteStorage
 
 if TYPE_CHECKING:
@@ -44,6 +45,8 @@ class System:
     measures_process: bool = True
     #: Returns how much memory the node may use, which determines its default quota.
     memory_limit: Callable[[], MemoryLimit] = memory_limit
+    #: The newest wire version that the node offers. The simulator's may be older.
+    wire_version: int = WIRE_VERSION
 
     def fast_rng(self) -> Random:
         """Return a generator for jitter, which needs no system call for each number."""

@@ -130,7 +130,7 @@ def build_node(
     store = system.new_store(fit_to_memory(system.tuning, memory.size))
 
     def versions() -> Versions:
-        return Versions(oldest=gate.required)
+        return Versions(system.wire_version, gate.required)
 
     links: PeerLinks = PeerLinks(
         settings.me.id,
@@ -156,7 +156,7 @@ def build_node(
     new_agent = partial(ports.new_agent, server)
 
     # The gateway, which serves clients' requests in any protocol.
-    gate = VersionGate(server, store, links.last_version)
+    gate = VersionGate(server, store, links.last_version, system.wire_version)
     quota_limit = QuotaLimit(settings, memory, server, store)
     replicas = ReplicaMonitor(server, store, settings.data_dir, links.last_version)
     gateway = Gateway(

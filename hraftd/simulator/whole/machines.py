@@ -21,6 +21,7 @@ from hraftd.node.listening import CannotStart
 from hraftd.node.node import Node
 from hraftd.node.resources.memory import MemoryLimit
 from hraftd.node.system import System
+from hraftd.peers.hello import WIRE_VERSION
 from hraftd.raft.configuration import Server
 from hraftd.simulator.whole.checks.acknowledgements import Acknowledgements
 from hraftd.simulator.whole.checks.promises import Promise
@@ -195,6 +196,10 @@ class Machine:
     is_enabled: bool = False
     #: The seconds by which its time of day is wrong.
     clock_error: float = 0.0
+    #: The newest wire version that its next run offers.
+    wire_version: int = WIRE_VERSION
+    #: Whether it began with an older one, so that some locks may lack their marks.
+    began_older: bool = False
     #: Whether the node's syncs fail.
     has_disk_error: bool = False
     running: RunningNode | None = None
@@ -445,6 +450,7 @@ class RunningNode:
             new_instance=lambda: repr(self.reactor.seconds()),
             measures_process=False,
             memory_limit=lambda: MemoryLimit(1 << 30, "the simulated machine"),
+            wire_version=machine.wire_version,
         )
         self.node = Node(machine.settings(), self.reactor, self.fail, system)
         self.has_failed_sync = False

@@ -94,6 +94,8 @@ def choose_plan(rng: Random, only: Sequence[str] | None) -> Plan:
     by_the_book = [action for action in ACTIONS if action not in lengthy + planned]
     # An older backup or copy would need an older version of the class.
     by_the_book.remove("upgrade class")
+    # Restores are refused until it is done.
+    by_the_book.remove("upgrade release")
     # A fault could keep the node from noticing that its address is useless.
     by_the_book.remove("start wrongly")
     # The conformance tasks, which most schedules should have, ignore the quota.
@@ -344,6 +346,19 @@ def _upgrades(plan: Plan, rng: Random) -> Plan:
     return evolve(plan, faults=faults, actions=actions, tasks=tasks, user_pause=1.0)
 
 
+def _new_release(plan: Plan, rng: Random) -> Plan:
+    """Upgrade the nodes while locks are held, and then restore a backup."""
+    kinds = _some(rng, ("kill", "reset", "deaf leader"), 0.3)
+    return evolve(
+        plan,
+        faults=FaultPlan(kinds, rate=0.1, triggers=(), durations=(0.1, 0.5)),
+        actions=("upgrade release",),
+        operator_pause=0.3,
+        tasks=_with_tasks(plan, ["locks"]),
+        user_pause=0.5,
+    )
+
+
 def _lock_holders(plan: Plan, rng: Random) -> Plan:
     """Delay the responses that a lock's holder is waiting for."""
     kinds = "paused user", *_some(rng, ("firewall", "pause", "kill"), 0.3)
@@ -576,4 +591,6 @@ THEMES: dict[str, tuple[Callable[[Plan, Random], Plan], int]] = {
     "damaged replicas": (_damaged_replicas, 2),
     "in memory": (_in_memory, 1),
     "wrong starts": (_wrong_starts, 1),
+    # Only on request, because a random theme would change every recorded seed.
+    "new release": (_new_release, 0),
 }

@@ -12,7 +12,7 @@ returns whether it was carried out.
 damage a replica, and :mod:`.impairments` calls a node that has such a fault for long.
 :mod:`.slips` and :mod:`.wrong_starts` are the operator's mistakes, after which
 :mod:`.advice` follows the nodes' messages and :mod:`.inspection` checks their status.
-:mod:`.upgrades` and :mod:`.edits` change the replicated class, and :mod:`.monitoring`
-polls the nodes. :mod:`.addresses`, :mod:`.clocks` and :mod:`.members_file` support
-moves and recoveries.
+:mod:`.releases` upgrades the nodes, :mod:`.upgrades` and :mod:`.edits` change the
+replicated class, and :mod:`.monitoring` polls the nodes. :mod:`.addresses`,
+:mod:`.clocks` and :mod:`.members_file` support moves and recoveries.
 """

@@ -19,6 +19,7 @@ from hraftd.simulator.whole.operations.members import Members
 from hraftd.simulator.whole.operations.monitoring import Monitoring
 from hraftd.simulator.whole.operations.old_disks import OldDisks
 from hraftd.simulator.whole.operations.quota import QuotaDrill
+from hraftd.simulator.whole.operations.releases import Releases
 from hraftd.simulator.whole.operations.restored_volumes import RestoredVolumes
 from hraftd.simulator.whole.operations.upgrades import Upgrades
 from hraftd.simulator.whole.operations.upkeep import POLL, Upkeep
@@ -49,6 +50,7 @@ ACTIONS: dict[str, Callable[[Operator], Awaitable[bool]]] = {
     "hang disk": lambda operator: operator.drills.hang_disk(),
     "damage replica": lambda operator: operator.divergence.run(),
     "upgrade class": lambda operator: operator.upgrades.upgrade_class(),
+    "upgrade release": lambda operator: operator.releases.upgrade(),
     "add": lambda operator: operator.members.add(),
     "add nonvoter": lambda operator: operator.members.add_nonvoter(),
     "demote": lambda operator: operator.members.demote(),
@@ -94,6 +96,7 @@ class Operator:
     drills: Drills
     old_disks: OldDisks
     quota_drill: QuotaDrill
+    releases: Releases
     upgrades: Upgrades
 
     def __init__(self, user: User, *, expects: bool) -> None:
@@ -113,6 +116,7 @@ class Operator:
         self.drills = Drills(user, self._upkeep)
         self.old_disks = OldDisks(user, self._upkeep)
         self.quota_drill = QuotaDrill(user, self.backups, self.disasters)
+        self.releases = Releases(user, self._upkeep, self.backups)
         self.upgrades = Upgrades(user, self._upkeep)
         self._monitoring = Monitoring(user)
         self.doing = "create the cluster"
@@ -132,6 +136,8 @@ class Operator:
         user.start("ops.monitoring", self._monitoring.run())
         async with upkeep.working_on(None):
             machines = [cluster.new_machine() for _ in range(cluster.size)]
+            if "upgrade release" in actions:
+                self.releases.begin_older(machines)
             if has_head_start:
                 give_head_start(cluster, machines[0])
             await upkeep.create(machines)

@@ -16,6 +16,7 @@ from hraftd.simulator.whole.checks.timeline import LOCKS, Cause
 if TYPE_CHECKING:
     from hraftd.client.locks import Lock
     from hraftd.simulator.whole.checks.history import Start
+    from hraftd.simulator.whole.checks.states import State
     from hraftd.simulator.whole.cluster import Cluster
     from hraftd.simulator.whole.users.user import User
 
@@ -28,6 +29,11 @@ _POOL = "pool"
 _LIMIT = 2
 #: How many slots a user asks for at once.
 _CLAIMS = 3
+
+
+def is_lock(key: str) -> bool:
+    """Return whether a key is one that the users' locks and semaphores write."""
+    return key.startswith((LOCKS, _POOL))
 
 
 class Locks:
@@ -66,12 +72,18 @@ class Locks:
         steps = self._cluster.history.timeline.steps[-2:]
         if len(steps) < 2 or steps[1].cause is not Cause.RESTORE:
             return
-        before, after = (it.state.values((LOCKS, _POOL)) for it in steps)
+        before, after = (self._locks_in(it.state) for it in steps)
         if before:
             self._cluster.transcript.seen["Restored under held locks"] += 1
         if after != before:
             details = f"a restore has turned the locks {before} into {after}"
             self._cluster.verdict.fail(Promise.LOCKS, details)
+
+    def _locks_in(self, state: State) -> dict[str, str]:
+        # A lock from before an upgrade is data, unless it has been renewed since.
+        was_upgraded = any(it.began_older for it in self._cluster.machines)
+        keys = state.marks if was_upgraded else state.keys
+        return {key: state.keys[key].value for key in keys if is_lock(key)}
 
     async def use(self, user: User, who: str) -> None:
         rng = user.rng

@@ -165,10 +165,10 @@ class _ClientKeys:
         page = await self._client.list(prefix, after=after, limit=limit)
         round_.require(page.index >= model.index, f"{page} is before {model.index}")
         listed = model.listed(prefix, after or "")
-        items = [*map(asdict, page.items)]
-        marks = {item.pop("ephemeral") for item in items}
+        found = [*map(asdict, page.items)]
+        marks = {item.pop("ephemeral") for item in found}
         round_.require(marks <= {None}, f"unmarked keys are listed as {marks}")
-        model.check_page(listed, limit, items, page.more)
+        model.check_page(listed, limit, found, page.more)
 
     async def _if(
         self, key: str, call: Callable[..., Awaitable[Any]], **given: Any
