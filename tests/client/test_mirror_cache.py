@@ -548,7 +548,7 @@ def test_only_writer_never_reads_its_file_again(path, monkeypatch):
     files, keys = CacheFiles(path, "k", [A]), {"k": "2"}
     files.save({"k": "1"}, "cluster", 1)
     with monkeypatch.context() as patch:
-        patch.setattr(mirror_files, "_read", Mock(side_effect=AssertionError))
+        patch.setattr(mirror_files, "read_file", Mock(side_effect=AssertionError))
         files.save(keys, "cluster", 2)
         patch.setattr(files, "_write", Mock(side_effect=AssertionError))
         files.save(keys, "cluster", 3)
