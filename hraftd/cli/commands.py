@@ -103,6 +103,13 @@ COMMANDS = {
         is_write=False,
         is_long=True,
     ),
+    "present": CommandSpec(
+        "keep a key while a command runs and is healthy",
+        options="arguments.parsing.present_options",
+        program_action="programs.present.run_present",
+        is_write=False,
+        is_long=True,
+    ),
     "import": CommandSpec(
         "set keys from JSON, TOML, YAML, .env or .properties files",
         options="arguments.parsing.import_options",

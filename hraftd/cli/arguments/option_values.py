@@ -83,9 +83,17 @@ def path(text: str) -> Path:
     return Path(expanduser(text))
 
 
-def check_command(text: str) -> list[str]:
-    """Split a command as a POSIX shell does. It must name its file as ``{}``."""
+def command_words(text: str) -> list[str]:
+    """Split a command as a POSIX shell does."""
     words = _read(shlex.split, text)
+    if not words or not words[0]:
+        raise ArgumentTypeError("the command must not be empty")
+    return words
+
+
+def check_command(text: str) -> list[str]:
+    """Split a command that must name its file as ``{}``."""
+    words = command_words(text)
     if not any("{}" in word for word in words[1:]):
         raise ArgumentTypeError("the command needs {} in place of the new file's path")
     return words

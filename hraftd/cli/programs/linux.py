@@ -17,6 +17,10 @@ if TYPE_CHECKING:
 _PR_SET_PDEATHSIG = 1
 _PR_SET_CHILD_SUBREAPER = 36
 
+#: Marks the command line of a guard whose program only its own hraftd may terminate.
+#: Python ignores this option.
+SHIELD = "-Xhraftd_shield"
+
 
 def _prctl(option: int, value: int) -> bool:
     arguments = map(ctypes.c_ulong, (value, 0, 0, 0))
@@ -80,6 +84,13 @@ def descendants(excluded: Collection[int] = ()) -> list[int]:
     for ids in found:
         found.extend(children.pop(ids[0], []))
     return [ids[depth] for ids in found]
+
+
+def is_shield(pid: int) -> bool:
+    """Return whether a process was started with :data:`SHIELD`."""
+    with suppress(OSError), open(f"/proc/{pid}/cmdline", "rb") as file:
+        return file.read().split(b"\0")[1:2] == [SHIELD.encode()]
+    return False
 
 
 def _ids_of(name: str) -> tuple[int, list[int]]:

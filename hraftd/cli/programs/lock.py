@@ -54,8 +54,13 @@ async def run_locked(client: Client, options: Namespace, screen: Screen) -> int:
     return await _acquire_and_run(client, options, screen)
 
 
+def holder_name() -> str:
+    """Describe this process to those who wait for its lock."""
+    return f"process {os.getpid()} on {platform.node()}"
+
+
 def _new_lock(client: Client, options: Namespace) -> Lock:
-    holder = f"process {os.getpid()} on {platform.node()}"
+    holder = holder_name()
     if options.limit is not None:
         return client.semaphore(
             options.name,

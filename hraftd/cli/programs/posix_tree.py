@@ -272,6 +272,9 @@ class PosixTree:
 
     def terminate(self) -> None:
         members = self._members()
+        if self._tracks_descendants:
+            # A nested ``hraftd present`` removes its key before it stops its program.
+            members = linux.descendants([*filter(linux.is_shield, members)])
         _send(members, signal.SIGTERM)
         # A stopped process cannot handle a signal.
         _send(members, signal.SIGCONT)

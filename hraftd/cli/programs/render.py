@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from twisted.python.failure import Failure
 
     from hraftd.cli.output import Screen
+    from hraftd.cli.programs.prefix_mirrors import State
     from hraftd.client import Client
 
 #: The default of ``--command-timeout`` with ``--watch``, in seconds.
@@ -101,16 +102,18 @@ class _Renderer:
         signals = self._options.signals
         if self._options.watch:
             signals.on_reload = self._read_template_again
-        await signals.interruptible(self._settings.start(self._record_loss))
+        first = await signals.interruptible(self._settings.start(self._record_loss))
         if not self._options.watch:
             try:
-                return await self._update()
+                return await self._update(first)
             except UnusableKeys as error:
                 raise CommandError(NOT_RUN, self._unchanged(error)) from error
-        while self._lost is None:
-            await self._try_update()
+        await self._try_update(first)
+        while True:
             await signals.interruptible(self._settings.changes.wait())
-        self._lost.raiseException()
+            if self._lost is not None:
+                self._lost.raiseException()
+            await self._try_update()
 
     def _record_loss(self, failure: Failure) -> None:
         self._lost = failure
@@ -125,10 +128,14 @@ class _Renderer:
             self._say(f"read {self._options.template} again")
         self._settings.changes.record()
 
-    async def _try_update(self) -> None:
+    async def _try_update(self, state: State | None = None) -> None:
         """Update the file, and arrange a retry if that may succeed with these keys."""
         try:
-            await self._update()
+            if state is None:
+                state = await self._options.signals.interruptible(
+                    self._settings.state()
+                )
+            await self._update(state)
         except UnusableKeys as error:
             self._say(f"{self._unchanged(error)} until the keys change")
         except (CommandError, HraftdError) as error:
@@ -138,15 +145,17 @@ class _Renderer:
             return self._settings.retry_later()
         self._settings.cancel_retry()
 
-    async def _update(self) -> None:
+    async def _update(self, state: State) -> None:
         options = self._options
-        content = self._template.render(await self._read_variables())
+        content = self._template.render(self._variables(state))
         if _is_preview(options):
+            self._settings.save(state)
             return self._preview(content.decode())
         try:
             file = OutputFile(options.output)
             if not file.has(content):
                 await self._replace(file, content)
+            self._settings.save(state)
             if options.command and (self._is_reload_due or exists(file.reload_marker)):
                 await self._run(options.command)
                 self._is_reload_due = False
@@ -155,8 +164,8 @@ class _Renderer:
             line = f"cannot write {options.output}: {error.strerror}"
             raise CommandError(NOT_RUN, line) from error
 
-    async def _read_variables(self) -> dict[str, dict[str, str]]:
-        layers = await self._options.signals.interruptible(self._settings.read())
+    def _variables(self, state: State) -> dict[str, dict[str, str]]:
+        layers = self._settings.read(state)
         variables: dict[str, dict[str, str]] = {}
         for typed, (prefix, layer) in zip(self._options.prefix, layers, strict=True):
             name, _ = _split_name(typed)

@@ -1,4 +1,11 @@
-"""``hraftd run``: runs a program with environment variables taken from the store."""
+"""
+``hraftd run``: runs a program with environment variables taken from the store.
+
+With ``--restart``, new values pass through these steps, and a failure at any of them
+leaves the program with its old values::
+
+    --validate -> acquire the lock -> restart -> --ready -> save, and release the lock
+"""
 
 from __future__ import annotations
 
@@ -6,13 +13,15 @@ import os
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from twisted.internet.defer import CancelledError, Deferred
+from attrs import field, frozen
 
-from hraftd.cli.exit_codes import NOT_RUN, CommandError
+from hraftd.cli.exit_codes import NOT_RUN, USAGE, CommandError
+from hraftd.cli.programs.checks import Check, CheckFailed
+from hraftd.cli.programs.lock import holder_name
+from hraftd.cli.programs.program import Ended, Program
 from hraftd.cli.programs.settings import Settings, UnusableKeys
-from hraftd.cli.programs.supervisor import Supervisor
 from hraftd.cli.programs.variables import check_total_size, to_variables
-from hraftd.client import HraftdError, Unavailable
+from hraftd.client import HraftdError, LockLost, Unavailable
 
 if TYPE_CHECKING:
     from argparse import Namespace
@@ -20,101 +29,223 @@ if TYPE_CHECKING:
     from twisted.python.failure import Failure
 
     from hraftd.cli.output import Screen
+    from hraftd.cli.programs.prefix_mirrors import State
     from hraftd.client import Client
+    from hraftd.client.locks import Lock
+
+#: Seconds for which the lock of ``--one-at-a-time`` outlasts a holder that dies.
+_LOCK_TTL = 15.0
 
 
 async def run_with_keys(client: Client, options: Namespace, screen: Screen) -> int:
     """
     Run the program, and return its exit status.
 
-    :raises CommandError: if the keys cannot be converted to environment variables, or
-        the program cannot be started.
+    :raises CommandError: if the keys cannot be converted to environment variables or
+        fail the validation, or the program cannot be started.
     """
+    if options.one_at_a_time is not None and not options.ready:
+        line = "--one-at-a-time requires --ready, which tells when a restart is over"
+        raise CommandError(USAGE, line)
+    if options.ready and not options.restart:
+        raise CommandError(USAGE, "--ready requires --restart")
     return await _Runner(client, options, screen).run()
 
 
+@frozen
+class _Values:
+    """A program's environment, and the keys that it comes from."""
+
+    environment: dict[str, str] = field(repr=False)
+    state: State = field(eq=False)
+
+
 class _Runner:
+    #: The latest run of the program, and its values. Both are set by the first start.
+    _program: Program
+    _values: _Values
+
     def __init__(self, client: Client, options: Namespace, screen: Screen) -> None:
         self._options = options
         self._screen = screen
+        self._validator = Check(options.validate, options) if options.validate else None
+        self._readiness = Check(options.ready, options) if options.ready else None
+        self._lock = None
+        if (name := options.one_at_a_time) is not None:
+            self._lock = client.lock(name, _LOCK_TTL, holder=holder_name())
         self._settings = Settings(client, options, options.env)
-        #: The environment of the running program, or of the one about to start.
-        self._environment: dict[str, str] = {}
-        self._is_restarting = False
+        #: Whether the program has passed ``--ready``. A restart has the lock till then.
+        self._is_ready = False
+        #: The values to go back to if it does not pass.
+        self._fallback: _Values | None = None
+        #: Values with which it did not pass. They are not tried twice in a row.
+        self._rejected: _Values | None = None
 
     async def run(self) -> int:
         options = self._options
         try:
-            await options.signals.interruptible(self._load())
+            values = await options.signals.interruptible(self._first_values())
             if not options.restart:
+                self._settings.save(values.state)
                 await self._settings.close()
             options.signals.allows_reload = True
-            return await self._supervise()
+            self._start(values)
+            if options.restart:
+                with suppress(Ended):
+                    await self._follow_changes()
+            await self._program.wait()
+            return self._program.exit_status()
         finally:
+            await self._release_lock()
             await self._settings.close()
 
-    async def _load(self) -> None:
-        """Read the keys before the program is first started."""
-        await self._settings.start(self._report_lost_watch)
+    async def _first_values(self) -> _Values:
+        """Load and validate the keys. With --restart, the cache has the old values."""
+        state = await self._settings.start(self._report_lost_watch)
         try:
-            self._environment = await self._current_environment()
+            values = self._values_of(state)
         except UnusableKeys as error:
             raise CommandError(NOT_RUN, str(error)) from error
+        if self._options.restart and self._settings.cached is not None:
+            with suppress(UnusableKeys):
+                cached = self._values_of(self._settings.cached)
+                self._fallback = None if cached == values else cached
+        try:
+            await self._validate(values)
+        except CheckFailed as error:
+            if self._fallback is None:
+                raise CommandError(NOT_RUN, str(error)) from error
+            self._say(f"{error}; starting with the old values from the cache")
+            self._settings.retry_later()
+            values, self._fallback = self._fallback, None
+        return values
 
-    async def _current_environment(self) -> dict[str, str]:
+    def _values_of(self, state: State) -> _Values:
         environment = dict(os.environ)
-        for prefix, keys in await self._settings.read():
+        for prefix, keys in self._settings.read(state):
             environment |= to_variables(keys, prefix, self._options.allow)
         check_total_size(self._options.command, environment)
-        return environment
+        return _Values(environment, state)
 
-    async def _supervise(self) -> int:
-        """Run the program, restarting it as needed; return its final exit status."""
-        options = self._options
-        while True:
-            self._is_restarting = False
-            supervisor = Supervisor(
-                options.reactor, options.signals, grace=options.grace, report=self._say
-            )
-            ended = supervisor.start(options.command, self._environment)
-            restarter = Deferred.fromCoroutine(self._restart_on_change(supervisor))
-            restarter.addErrback(lambda failure: failure.trap(CancelledError))
-            outcome = await ended
-            restarter.cancel()
-            if not self._is_restarting or options.signals.ending is not None:
-                return outcome.exit_status(options.command[0])
-            # Keys may have changed again while the program was stopping. If they are
-            # unusable, the next restarter says so.
-            with suppress(UnusableKeys, HraftdError):
-                self._environment = await self._current_environment()
-
-    async def _restart_on_change(self, supervisor: Supervisor) -> None:
-        """
-        Wait for the program's variables to change, then stop it so that it restarts.
-
-        If the new values cannot be used, the program keeps running with the old ones.
-        """
-        if not self._options.restart:
-            return
-        while True:
-            await self._settings.changes.wait()
+    async def _validate(self, values: _Values) -> None:
+        if self._validator is not None:
             try:
-                environment = await self._current_environment()
-            except (UnusableKeys, HraftdError) as error:
-                self._say(f"{error}; the command will keep running with the old values")
-                if isinstance(error, Unavailable):
-                    self._settings.retry_later()
-                continue
-            self._settings.cancel_retry()
-            # A program that is shutting down after a signal is left to finish.
-            is_ending = self._options.signals.ending is not None
-            if environment != self._environment and not is_ending:
-                break
-        changed = {name for name, _ in environment.items() ^ self._environment.items()}
-        self._environment = environment
-        self._is_restarting = True
-        supervisor.stop()
+                await self._validator.run(values.environment)
+            except CheckFailed as error:
+                raise CheckFailed(f"the validation failed: {error}") from error
+
+    def _start(self, values: _Values) -> None:
+        self._values = values
+        self._is_ready = False
+        self._program = Program(self._options, values.environment, self._say)
+
+    async def _stop(self) -> None:
+        self._program.supervisor.stop()
+        await self._program.wait()
+        if self._options.signals.ending is not None:
+            raise Ended
+
+    async def _follow_changes(self) -> None:
+        """Restart the program as needed, until :exc:`Ended` is raised."""
+        while True:
+            if not self._is_ready:
+                await self._confirm_or_roll_back()
+            # New values may be just what a program needs that does not become ready.
+            if self._is_ready:
+                await self._release_lock()
+                await self._program.during(self._settings.changes.wait())
+            if (values := await self._next_values()) is not None:
+                await self._restart(values)
+
+    async def _confirm_or_roll_back(self) -> None:
+        """Wait until the program is ready, or else go back to the old values."""
+        fallback, self._fallback = self._fallback, None
+        try:
+            await self._program.during(self._program.started())
+            if self._readiness is not None:
+                seconds = self._options.ready_timeout
+                waiting = self._readiness.wait(self._values.environment, seconds)
+                await self._program.during(waiting)
+        except CheckFailed as error:
+            problem = f"the command is not ready after {seconds:g} s: {error}"
+        except Ended:
+            if fallback is None or self._options.signals.ending is not None:
+                raise
+            problem = "the command exited before it was ready"
+        else:
+            self._is_ready = True
+            return self._settings.save(self._values.state)
+        if fallback is None:
+            has_lock = self._lock is not None and self._lock.locked()
+            holding = ", and holding the lock until it is" if has_lock else ""
+            return self._say(f"{problem}; still waiting{holding}")
+        self._say(f"{problem}; restarting it with the old values")
+        self._rejected = self._values
+        await self._stop()
+        self._start(fallback)
+        await self._confirm_or_roll_back()
+
+    async def _next_values(self) -> _Values | None:
+        """Return values to restart with now, or say why new ones cannot be used."""
+        try:
+            values = await self._program.during(self._prepare_restart())
+        except (UnusableKeys, CheckFailed, HraftdError) as error:
+            self._say(f"{error}; the command will keep running with the old values")
+            if isinstance(error, (CheckFailed, Unavailable)):
+                self._settings.retry_later()
+            return None
+        self._settings.cancel_retry()
+        return values
+
+    async def _prepare_restart(self) -> _Values | None:
+        """If the variables have changed, validate them and acquire the lock."""
+        validated = None
+        # The keys are read again after a wait for the lock, which may have been long.
+        while True:
+            values = self._values_of(await self._settings.state())
+            if values == self._rejected:
+                return None
+            self._rejected = None
+            if values == self._values:
+                self._values = values
+                if self._is_ready:
+                    self._settings.save(values.state)
+                return None
+            if values != validated:
+                await self._validate(values)
+                validated = values
+            if self._lock is None or (self._lock.locked() and self._lock.is_held):
+                return values
+            await self._acquire_lock(self._lock)
+
+    async def _restart(self, values: _Values) -> None:
+        old = self._values
+        changed = {it for it, _ in values.environment.items() ^ old.environment.items()}
         self._say(f"restarting the command because {_summary(changed)} changed")
+        await self._stop()
+        if self._validator is None and self._readiness is None:
+            # Keys may have changed again while the program was stopping. If they are
+            # unusable, the next round says so.
+            with suppress(UnusableKeys, HraftdError):
+                values = self._values_of(await self._settings.state())
+        self._fallback = old
+        self._start(values)
+
+    async def _acquire_lock(self, lock: Lock) -> None:
+        await self._release_lock()
+        try:
+            if not await lock.acquire(blocking=False):
+                self._say(f"waiting for the lock {lock.name!r} before a restart")
+                await lock.acquire()
+        except HraftdError as error:
+            line = f"cannot acquire the lock {lock.name!r}: {error}"
+            raise Unavailable(line) from error
+
+    async def _release_lock(self) -> None:
+        if self._lock is not None and self._lock.locked():
+            # The client has logged the loss, and a restart cannot be taken back.
+            with suppress(LockLost):
+                await self._lock.release()
 
     def _report_lost_watch(self, failure: Failure) -> None:
         self._say(

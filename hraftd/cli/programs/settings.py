@@ -10,13 +10,14 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from twisted.internet.defer import Deferred
-
 from hraftd.cli.programs.debounce import Debouncer
 from hraftd.cli.programs.etcd_keys import real_name, real_value, stored_prefix
-from hraftd.client import Unavailable
+from hraftd.cli.programs.prefix_mirrors import PrefixMirrors, State
+from hraftd.cli.programs.settings_cache import SettingsFile, under
+from hraftd.client import HraftdError
+from hraftd.client.mirroring.cache import MirrorCache
+from hraftd.client.mirrors import _is_denial
 from hraftd.common.prefixes import complete_prefix
-from hraftd.common.timeouts import with_timeout
 
 if TYPE_CHECKING:
     from argparse import Namespace
@@ -30,6 +31,9 @@ if TYPE_CHECKING:
 #: The first and the longest pause before a retry, in seconds.
 _FIRST_RETRY = 1.0
 _LONGEST_RETRY = 30.0
+
+#: Seconds in which the cluster must answer a small read if there are cached keys.
+_PROBE_SECONDS = 2.0
 
 
 class UnusableKeys(Exception):
@@ -59,6 +63,7 @@ class Settings:
     Mirrors some prefixes.
 
     :ivar changes: ends a wait after each burst of changes, and when a retry is due.
+    :ivar cached: the state that the cache had at the start, if any.
     """
 
     def __init__(
@@ -80,53 +85,83 @@ class Settings:
             for prefix, typed in zip(self._prefixes, prefixes, strict=True)
             if options.allow_empty or typed in optional
         }
-        self._mirrors = [
-            client.mirror(prefix, on_change=lambda _: None, cache=options.cache)
-            for prefix in self._prefixes
-        ]
-        for mirror in self._mirrors:
-            mirror.skip_locks()
+        session = client._session
+        self._cache = None
+        if options.cache is not None:
+            writer = session.endpoints.given, session.connections.authorization()
+            file = SettingsFile(options.cache, self._prefixes, *writer)
+            self._cache = MirrorCache(file, options.reactor)
+        self.cached: State | None = None
+        #: The latest state that was passed to :meth:`save`.
+        self._accepted: State | None = None
+        self._mirrors = PrefixMirrors(
+            client, self._prefixes, self._record_news, self._discard_cache
+        )
         self.changes = Debouncer(options.reactor, options.debounce)
         self._retry: IDelayedCall | None = None
         self._retry_seconds = _FIRST_RETRY
 
-    async def start(self, on_lost: Callable[[Failure], object]) -> None:
+    async def start(self, on_lost: Callable[[Failure], object]) -> State:
         """
-        Load the keys, and follow their changes.
+        Load the keys, or in an outage those of the cache, and follow their changes.
 
         :param on_lost: called if a mirror stops for good, as when access is revoked.
         """
-        options = self._options
+        session = self._client._session
         # A service is often started at the same time as its cluster.
-        self._client._session.wait_for_nodes = True
-        end = options.reactor.seconds() + options.timeout
-        if options.cache is None:
-            # Unlike a mirror, this reports why no node can be reached.
-            await self._client.status()
-            left = max(end - options.reactor.seconds(), 0)
-            filling = Deferred.fromCoroutine(self._fill())
-            if not await with_timeout(options.reactor, left, filling, lambda: False):
-                seconds = options.timeout
-                raise Unavailable(f"timed out reading the keys after {seconds:g} s")
-        else:
-            await self._fill()
-        for mirror in self._mirrors:
-            Deferred.fromCoroutine(mirror.follow(self._record)).addErrback(on_lost)
+        session.wait_for_nodes = True
+        cache = self._cache
+        if cache is not None and (keys := cache.load()) is not None:
+            self.cached = State(keys, cache.source_cluster)
+        try:
+            await self._mirrors.probe(_PROBE_SECONDS if self.cached else None)
+            await self._mirrors.load()
+            # A mirror that is behind catches up only while it is followed.
+            self._mirrors.follow(on_lost, has_cache=cache is not None)
+            return await self._mirrors.one_state()
+        except HraftdError as error:
+            if _is_denial(error):
+                self._discard_cache()
+            elif cache is not None and self._options.signals.ending is None:
+                cache.log_outage(error)
+            if self.cached is None or self._options.signals.ending is not None:
+                raise
+        if self.cached.cluster is not None:
+            # The program now runs on that cluster's keys, as if it had read them.
+            session.endpoints.pin.assume(self.cached.cluster)
+        self._mirrors.follow(on_lost, has_cache=True)
+        if self._mirrors.is_loaded:
+            self.changes.record()
+        return self.cached
 
-    async def _fill(self) -> bool:
-        # One at a time, so that each finds a cache file of its own.
-        for mirror in self._mirrors:
-            await mirror.fill()
-        return True
+    def _record_news(self, has_changed: bool) -> None:
+        if self._accepted is not None:
+            # The file may have been deleted, or a write may have failed.
+            self.save(self._accepted)
+        if has_changed and self._mirrors.is_loaded:
+            self.changes.record()
 
-    async def _record(self, _: object) -> None:
-        self.changes.record()
+    def save(self, state: State) -> None:
+        """Put a state that has passed all checks into the cache, if there is one."""
+        if self._cache is None or state.index is None:
+            return
+        self._accepted = state
+        if not self._mirrors.is_denied:
+            self._cache.save(state.keys, state.cluster, state.index)
+            # The changes have been debounced already.
+            self._cache.flush()
+
+    def _discard_cache(self) -> None:
+        self.cached = None
+        if self._cache is not None:
+            self._cache.discard()
 
     async def close(self) -> None:
         """Stop following the keys, and finish writing any cache."""
         self.cancel_retry()
-        for mirror in self._mirrors:
-            await mirror.close()
+        await self._mirrors.close()
+        if self._cache is not None:
+            await self._cache.flush()
 
     def retry_later(self) -> None:
         """Make :attr:`changes` fire after a backoff, even if no key changes."""
@@ -141,7 +176,13 @@ class Settings:
             self._retry.cancel()
         self._retry_seconds = _FIRST_RETRY
 
-    async def read(self) -> list[tuple[str, dict[str, str]]]:
+    async def state(self) -> State:
+        """Return the latest state. It is the cache's until the cluster has answered."""
+        if self.cached is not None and not self._mirrors.is_loaded:
+            return self.cached
+        return await self._mirrors.one_state()
+
+    def read(self, state: State) -> list[tuple[str, dict[str, str]]]:
         """
         Return each prefix with its settings, by their full keys.
 
@@ -149,8 +190,8 @@ class Settings:
             value of one of etcd's keys is binary.
         """
         layers = []
-        for prefix, keys in zip(self._prefixes, await self._one_state(), strict=True):
-            settings = _as_written(keys)
+        for prefix in self._prefixes:
+            settings = _as_written(under(prefix, state.keys.as_dict()))
             if not (settings or prefix in self._may_be_empty):
                 raise UnusableKeys(
                     f"there are no keys with the prefix {real_name(prefix)!r} "
@@ -158,21 +199,3 @@ class Settings:
                 )
             layers.append((real_name(prefix), settings))
         return layers
-
-    async def _one_state(self) -> list[Mapping[str, str]]:
-        """Return the mirrors' keys at one index, since a transaction may span them."""
-        options = self._options
-        end = options.reactor.seconds() + options.timeout
-        while options.reactor.seconds() < end:
-            states = [mirror._now() for mirror in self._mirrors]
-            latest = max(mirror._index or 0 for mirror in self._mirrors)
-            behind = [
-                (mirror, state)
-                for mirror, state in zip(self._mirrors, states, strict=True)
-                if mirror._index is not None and mirror._index < latest
-            ]
-            for mirror, _ in behind:
-                await mirror.wait_for(latest)
-            if all(mirror._now() is state for mirror, state in behind):
-                return [state.as_dict() for state in states]
-        raise Unavailable("the keys under several prefixes keep changing")

@@ -7,7 +7,7 @@ import subprocess
 import sys
 from pathlib import Path
 from threading import Thread
-from typing import TYPE_CHECKING, Any
+from typing import IO, TYPE_CHECKING, Any
 
 from attrs import frozen
 from twisted.internet.defer import Deferred
@@ -68,6 +68,8 @@ class Supervisor:
         grace: float,
         keep_leftovers: bool = False,
         report: Callable[[str], object] = lambda _: None,
+        output: IO[bytes] | None = None,
+        is_shielded: bool = False,
     ) -> None:
         """
         Create a supervisor; the program is not started yet.
@@ -77,12 +79,18 @@ class Supervisor:
             the program exits. They are stopped anyway if hraftd has forwarded a signal.
         :param report: called with a line for the user when leftover processes are
             stopped, or cannot be killed.
+        :param output: a file for all of the program's output. It then has no input.
+        :param is_shielded: whether termination signals wait for :meth:`unshield`. An
+            outer hraftd then leaves it to this one to terminate the program.
         """
         self._reactor = reactor
         self._signals = signals
         self._grace = grace
         self._keep_leftovers = keep_leftovers
         self._report = report
+        self._output = output
+        self._is_shielded = is_shielded
+        self._withheld: list[Signal] = []
         self._deadline: tuple[float, float] | None = None
         self._guard: subprocess.Popen[bytes] | None = None
         self._channel: Channel | None = None
@@ -113,7 +121,7 @@ class Supervisor:
         )
         unrelated = linux.descendants() if is_subreaper else None
         try:
-            self._guard, self._channel = spawn_guard()
+            self._guard, self._channel = spawn_guard(self._output, self._is_shielded)
         except OSError as error:
             self._ended.callback(Outcome(NOT_RUN, error=f"failed to start: {error}"))
             return self._ended
@@ -138,6 +146,12 @@ class Supervisor:
             self._abandon(Outcome(None))
         self._send("stop")
 
+    def unshield(self) -> None:
+        """Forward the termination signals that have been withheld, and later ones."""
+        self._is_shielded = False
+        for signal in self._withheld:
+            self._forward(signal)
+
     def expire(self) -> None:
         """Kill the process tree now, even if the guard process does not respond."""
         self.set_deadline(0, 0)
@@ -157,7 +171,10 @@ class Supervisor:
         self._channel.close()
 
     def _forward(self, signal: Signal) -> None:
-        self._send("signal", signal.number, signal.from_terminal)
+        if self._is_shielded and self._signals.ending is not None:
+            self._withheld.append(signal)
+        else:
+            self._send("signal", signal.number, signal.from_terminal)
 
     def _guard_is_ready(self) -> None:
         if self._request is None:
@@ -208,7 +225,9 @@ class Supervisor:
         self._ended.callback(outcome or self._fallback)
 
 
-def spawn_guard() -> tuple[subprocess.Popen[bytes], Channel]:
+def spawn_guard(
+    output: IO[bytes] | None = None, is_shield: bool = False
+) -> tuple[subprocess.Popen[bytes], Channel]:
     """Start a guard process, which waits for its ``start`` message."""
     guard_reads, hraftd_writes = os.pipe()
     hraftd_reads, guard_writes = os.pipe()
@@ -220,7 +239,13 @@ def spawn_guard() -> tuple[subprocess.Popen[bytes], Channel]:
         pipes = str(share(guard_reads)), str(share(guard_writes))
         # -S starts faster, and -P keeps modules in the working directory out.
         line = [python, "-S", "-P", "-c", _GUARD, str(root), *pipes]
-        return subprocess.Popen(line, close_fds=False), channel
+        if is_shield:
+            line.insert(1, linux.SHIELD)
+        stdin = None if output is None else subprocess.DEVNULL
+        guard = subprocess.Popen(
+            line, stdin=stdin, stdout=output, stderr=output, close_fds=False
+        )
+        return guard, channel
     finally:
         os.close(guard_reads)
         os.close(guard_writes)

@@ -11,9 +11,11 @@ from twisted.internet.defer import Deferred
 
 from hraftd.cli import dispatch
 from hraftd.cli.exit_codes import INTERRUPTED
-from hraftd.cli.programs import hooks, lock, run
+from hraftd.cli.programs import checks, hooks, lock, program
 from hraftd.cli.programs.signals import Signals
 from hraftd.cli.programs.supervisor import Outcome
+from hraftd.node.kv.codec import encode_command
+from hraftd.node.kv.commands import NEWEST_VERSION, RequireVersion
 from tests import cli as commands
 
 if TYPE_CHECKING:
@@ -36,6 +38,9 @@ class FakeProgram:
     def stop(self) -> None:
         self.is_stopping = True
 
+    def unshield(self) -> None:
+        self.is_stopping = True
+
     def set_deadline(self, *_: float) -> None:
         """Ignore the deadline of a lock."""
 
@@ -46,6 +51,9 @@ class FakeProgram:
 class World:
     def __init__(self) -> None:
         self.shell = commands.Shell()
+        # A whole node does this by itself. Until then, locks have no marks.
+        upgrade = encode_command(RequireVersion(NEWEST_VERSION))
+        self.shell.group.servers["node0"].propose(upgrade)
         self.programs: list[FakeProgram] = []
         self.running: list[commands.Running] = []
 
@@ -94,7 +102,7 @@ def world(monkeypatch: pytest.MonkeyPatch) -> Iterator[World]:
 
     world = World()
     monkeypatch.setattr(commands, "prepare", prepare)
-    for module in (hooks, lock, run):
+    for module in (checks, hooks, lock, program):
         monkeypatch.setattr(module, "Supervisor", world.new_program)
     yield world
     world.end()

@@ -1,0 +1,167 @@
+"""Several prefixes are one state, and one cache."""
+
+import tracemalloc
+from pathlib import Path
+from zlib import crc32
+
+import pytest
+from twisted.internet.defer import Deferred, fail
+
+from hraftd.cli.exit_codes import NOT_RUN
+from hraftd.cli.programs.settings_cache import SettingsFile
+from hraftd.client import Client, Unavailable, watching
+from hraftd.client.mirroring.files import CacheFiles
+from hraftd.client.mirrors import Mirror
+from hraftd.client.streams.event_stream import StreamRequest
+from hraftd.client.transport.waiters import sleep
+from tests.cli.programs.world import world
+
+__all__ = ["world"]
+
+pytestmark = pytest.mark.medium
+
+CACHE = Path("cache")
+ADDRESSES = ["localhost:11000"]
+BOTH = "run --env db --env login --cache cache"
+
+
+@pytest.fixture(autouse=True)
+def directory(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+
+
+def variables(world, line, seconds=3):
+    """Run a command to its end, and return the variables that its program got."""
+    world.begin(line)
+    world.settle(seconds)
+    environment = world.programs[-1].environment
+    world.end_program()
+    assert world.shell.ended(world.running.pop()).status == 0
+    return environment.get("HOST"), environment.get("PASSWORD")
+
+
+def settings_file(*prefixes, addresses=ADDRESSES, authorization=None):
+    return SettingsFile(CACHE, prefixes, addresses, authorization)
+
+
+def test_prefix_that_changes_while_it_catches_up_is_read_at_the_index(
+    world, monkeypatch
+):
+    world.type("set db/host 1", "set login/password 1")
+    world.begin("run --env db --env login --restart")
+    gate = Deferred()
+    wait_for = Mirror.wait_for
+    with monkeypatch.context() as patch:
+        patch.setattr(
+            Mirror, "wait_for", lambda *it: gate.addCallback(lambda _: wait_for(*it))
+        )
+        world.type("set db/host 2")
+    # The password is newer than a change of the host that has not been read.
+    world.type("set db/host 3", "set login/password 3")
+    gate.callback(None)
+    world.settle()
+    assert "because HOST changed" in world.errors
+
+
+def test_cache_is_one_file_and_never_mixes_two_states(world):
+    world.type("set db/host old", "set login/password old")
+    assert variables(world, BOTH) == ("old", "old")
+    assert list(Path().iterdir()) == [CACHE]
+    world.type("set db/host new", "set login/password new")
+    variables(world, "run --env db --cache cache")
+    world.shell.network.sites.clear()
+    assert world.shell.run(f"{BOTH} --timeout 1s -- program").status == NOT_RUN
+    assert variables(world, "run --env db --cache cache") == ("new", None)
+
+
+def test_cache_of_2_0_0_opens_and_is_then_replaced(world):
+    for name, prefix, key in (
+        ("cache", "db", "host"),
+        ("cache.other1", "login", "password"),
+    ):
+        body = (
+            f'{{"prefix":"{prefix}/","cluster":null,"index":3,"keys":{{"{prefix}/{key}"'
+            ':"old"},"addresses":["localhost:11000"],"credentials":0}\n'
+        ).encode()
+        Path(name).write_bytes(b"hraftd mirror cache 1 %08x\n" % crc32(body) + body)
+        Path(name).chmod(0o600)
+    world.type("set db/host new", "set login/password new")
+    sites = dict(world.shell.network.sites)
+    for reachable, expected in ({}, "old"), (sites, "new"), ({}, "new"):
+        world.shell.network.sites.clear()
+        world.shell.network.sites.update(reachable)
+        assert variables(world, BOTH) == (expected, expected)
+
+
+@pytest.mark.parametrize("is_lost", [False, True])
+def test_long_listing_is_awaited_while_the_cluster_answers(world, monkeypatch, is_lost):
+    world.type("set db/host old", "set login/password old")
+    variables(world, BOTH)
+    world.type("set db/host new")
+    read_page = watching.read_page
+
+    def slow_page(session, *arguments, **options):
+        if is_lost:
+            monkeypatch.setattr(Client, "list", lambda *_, **__: fail(Unavailable("")))
+        pause = sleep(session.reactor, 12)
+        return pause.addCallback(lambda _: read_page(session, *arguments, **options))
+
+    monkeypatch.setattr(watching, "read_page", slow_page)
+    # That is too short for two prefixes in turn.
+    host, _ = variables(world, f"{BOTH} --timeout 3s", seconds=14)
+    assert host == ("old" if is_lost else "new")
+
+
+def test_start_does_not_hang_if_reads_work_but_watches_do_not(world, monkeypatch):
+    world.type("set db/host old", "set login/password old")
+    variables(world, BOTH)
+    world.type("set db/host new")
+    monkeypatch.setattr(StreamRequest, "send", lambda *_: fail(Unavailable("")))
+    assert variables(world, BOTH) == ("old", "old")
+    assert world.shell.run("run --env db -- program").status == NOT_RUN
+
+
+@pytest.mark.parametrize("start", [b"precious", b"hraftd mirror cache 2 00000000\n"])
+def test_large_file_is_not_read_into_memory(start):
+    size = 64 << 20
+    with CACHE.open("wb") as file:
+        file.write(start)
+        file.truncate(size)
+    problems = {}
+    tracemalloc.start()
+    try:
+        for files in settings_file("db/"), CacheFiles(CACHE, "db/", ADDRESSES):
+            assert not list(files.usable(problems, {}))
+        assert tracemalloc.get_traced_memory()[1] < size / 10
+    finally:
+        tracemalloc.stop()
+    assert problems
+
+
+def test_only_a_cache_or_an_empty_file_is_replaced():
+    CACHE.write_text("precious")
+    with pytest.raises(ValueError, match="not a cache"):
+        settings_file("db/").save({"db/host": "1"}, "c", 1)
+    settings_file("db/").remove()
+    assert CACHE.read_text() == "precious"
+    for content in "", "hraftd mirror cache 2 damaged":
+        CACHE.write_text(content)
+        settings_file("db/").save({"db/host": "1"}, "c", 1)
+        [(_, _, keys)] = settings_file("db/").usable({}, {})
+        assert keys == {"db/host": "1"}
+
+
+def test_cache_belongs_to_its_addresses_and_credentials():
+    settings_file("db/").save({"db/host": "1"}, "c", 1)
+    assert not list(settings_file("db/", addresses=["other:1"]).usable({}, {}))
+    settings_file("db/", authorization=b"other").remove()
+    assert CACHE.exists()
+    settings_file("db/").remove()
+    assert not CACHE.exists()
+
+
+def test_keys_are_forgotten_if_they_were_deleted_but_not_for_a_rebuilt_cluster():
+    settings_file("db/").save({"db/host": "1"}, "c", 5)
+    with pytest.raises(ValueError, match="rebuilt"):
+        settings_file("db/").save({}, "new", 9)
+    settings_file("db/").save({}, "c", 9)

@@ -1,0 +1,235 @@
+"""``run --validate``, ``--ready`` and ``--one-at-a-time``, and ``present``."""
+
+import signal
+import sys
+from shlex import quote
+
+import pytest
+
+from hraftd.cli.exit_codes import NOT_RUN, USAGE
+from hraftd.cli.programs import checks
+from hraftd.cli.programs.signals import Signal, Signals
+from hraftd.cli.programs.supervisor import Outcome
+from tests.cli.programs.world import FakeProgram, world
+
+__all__ = ["world"]
+
+pytestmark = pytest.mark.medium
+
+VALIDATE, READY, CHECK = (
+    f"--{name} {quote(f'{quote(sys.executable)} {name}')}"
+    for name in ("validate", "ready", "check")
+)
+RUN = "run --env app --restart"
+ROLLING = f"{RUN} {VALIDATE} {READY} --ready-timeout 20s --one-at-a-time app/lock"
+
+
+class FakeCheck(FakeProgram):
+    """Judges at once. X=invalid is not valid, and X=unready is never ready."""
+
+    #: Each check that is listed here has that status, or hangs if it is ``None``.
+    forced = {}
+
+    def start(self, command, environment):
+        kind = command[-1]
+        bad = {"validate": "invalid", "ready": "unready"}.get(kind, "")
+        status = self.forced.get(kind, int(environment.get("X") == bad))
+        if status is not None:
+            self.ended.callback(Outcome(status))
+        return self.ended
+
+    def stop(self):
+        self.ended.callback(Outcome(143))
+
+
+@pytest.fixture(autouse=True)
+def forced(world, monkeypatch):
+    monkeypatch.setattr(checks, "Supervisor", lambda *_, **__: FakeCheck())
+    monkeypatch.setattr(FakeCheck, "forced", {})
+    world.type("set app/x 1")
+    return FakeCheck.forced
+
+
+@pytest.fixture
+def cache(tmp_path):
+    return f"--cache {quote(str(tmp_path / 'cache'))}"
+
+
+def alive(world):
+    return [it for it in world.programs if not it.ended.called]
+
+
+def values(world):
+    return [it.environment["X"] for it in alive(world)]
+
+
+def stopping(world):
+    return [it for it in alive(world) if it.is_stopping]
+
+
+def finish_stopping(world):
+    [program] = stopping(world)
+    world.end_program(143, program)
+
+
+def cached_value(world, cache):
+    world.shell.network.sites.clear()
+    world.begin(f"run --env app {cache}")
+    world.settle(3)
+    return world.programs[-1].environment["X"]
+
+
+def test_invalid_value_reaches_neither_the_program_nor_the_cache(world, cache):
+    world.begin(f"{RUN} {VALIDATE} {cache}")
+    world.type("set app/x 2")
+    finish_stopping(world)
+    world.type("set app/x invalid")
+    assert (values(world), stopping(world)) == (["2"], [])
+    assert "the validation failed" in world.errors
+    assert cached_value(world, cache) == "2"
+
+
+def test_value_that_is_set_during_a_restart_is_validated_too(world):
+    world.begin(f"{RUN} {VALIDATE}")
+    world.type("set app/x 2")
+    world.type("set app/x invalid")
+    finish_stopping(world)
+    assert (values(world), stopping(world)) == (["2"], [])
+
+
+def test_validation_that_hangs_is_stopped_and_repeated(world, forced):
+    world.begin(f"{RUN} {VALIDATE} --command-timeout 3s")
+    forced["validate"] = None
+    world.type("set app/x 2")
+    world.settle(3)
+    assert "timed out after 3 s" in world.errors
+    forced.clear()
+    world.settle(6)
+    assert stopping(world)
+
+
+def test_first_start_with_an_invalid_value_needs_old_ones(world, cache):
+    world.begin(f"run --env app {cache}")
+    world.end_program()
+    assert world.shell.ended(world.running.pop()).status == 0
+    world.type("set app/x invalid")
+    for line in (f"{RUN} {VALIDATE}", f"run --env app {VALIDATE} {cache}"):
+        assert world.shell.run(f"{line} -- program").status == NOT_RUN
+    world.begin(f"{RUN} {VALIDATE} {cache}")
+    assert values(world) == ["1"]
+    assert "starting with the old values" in world.errors
+
+
+@pytest.mark.parametrize("crashes", [False, True])
+def test_program_that_is_not_ready_gets_back_its_old_values(world, cache, crashes):
+    world.begin(f"{ROLLING} {cache}")
+    world.type("set app/x unready")
+    finish_stopping(world)
+    assert values(world) == ["unready"]
+    if crashes:
+        world.end_program(1)
+    else:
+        world.settle(20)
+        finish_stopping(world)
+    assert "restarting it with the old values" in world.errors
+    world.type("set app/x unready")
+    assert (values(world), stopping(world)) == (["1"], [])
+    assert "app/lock" not in world.shell.run("list").out
+    assert cached_value(world, cache) == "1"
+
+
+def test_restarts_take_turns_but_a_first_start_does_not_wait(world, forced):
+    for _ in range(2):
+        world.begin(ROLLING)
+    forced["ready"] = 1
+    world.type("set app/x 2")
+    finish_stopping(world)
+    world.begin(ROLLING)
+    assert (sorted(values(world)), stopping(world)) == (["1", "2", "2"], [])
+    # The instance that has been waiting goes straight to the latest value.
+    world.type("set app/x 3")
+    forced.clear()
+    world.settle()
+    for _ in range(3):
+        finish_stopping(world)
+    assert (values(world), stopping(world)) == (["3"] * 3, [])
+
+
+def test_lock_is_held_until_even_the_old_values_are_ready(world, forced):
+    for _ in range(2):
+        world.begin(ROLLING.replace("20s", "3s"))
+    forced["ready"] = 1
+    world.type("set app/x 2")
+    finish_stopping(world)
+    world.settle(3)
+    finish_stopping(world)
+    world.settle(20)
+    assert (values(world), stopping(world)) == (["1", "1"], [])
+    forced.clear()
+    world.settle()
+    assert stopping(world)
+
+
+def test_program_that_exits_while_it_waits_leaves_the_queue(world):
+    world.shell.run("set app/lock other --ttl 1h")
+    world.begin(ROLLING)
+    world.type("set app/x 2")
+    assert "waiting for the lock" in world.errors
+    world.end_program(7)
+    assert world.shell.ended(world.running.pop()).status == 7
+    assert "waiting" not in world.shell.run("list").out
+
+
+@pytest.mark.parametrize(
+    "line", [f"{RUN} --one-at-a-time a", f"run --env app {READY}", f"{RUN} --ready ''"]
+)
+def test_option_that_could_have_no_effect_is_refused(world, line):
+    assert world.shell.run(f"{line} -- program").status == USAGE
+
+
+def begin_present(world, options=""):
+    line = f"present servers/a host:80 {options} -- {quote(sys.executable)}"
+    running = world.shell.begin(line)
+    world.settle()
+    return running
+
+
+def is_present(world):
+    return "host:80" in world.shell.run("list servers/").out
+
+
+def test_key_is_present_while_the_program_passes_its_check(world, forced):
+    forced["check"] = 1
+    running = begin_present(world, f"{CHECK} --command-timeout 1s")
+    for status in (0, 1, 0, None, 0):
+        forced["check"] = status
+        world.settle(3)
+        assert is_present(world) == (status == 0)
+    world.end_program(7)
+    assert (world.shell.ended(running).status, is_present(world)) == (7, False)
+
+
+def test_program_runs_during_an_outage_and_is_registered_afterwards(world):
+    sites = dict(world.shell.network.sites)
+    world.shell.network.sites.clear()
+    running = begin_present(world)
+    assert alive(world)
+    world.shell.network.sites.update(sites)
+    world.settle(5)
+    assert is_present(world)
+    world.end_program()
+    assert world.shell.ended(running).status == 0
+
+
+def test_key_is_removed_well_before_the_program_is_stopped(world, monkeypatch):
+    signals = Signals(None)
+    monkeypatch.setattr("tests.cli.programs.world.Signals", lambda _: signals)
+    running = begin_present(world, "--drain 10s")
+    signals.ending = Signal(signal.SIGTERM)
+    for listener in list(signals.listeners):
+        listener(signals.ending)
+    world.settle()
+    assert (is_present(world), stopping(world)) == (False, [])
+    world.settle(10)
+    finish_stopping(world)
+    assert world.shell.ended(running).status == 143
