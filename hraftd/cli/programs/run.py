@@ -123,9 +123,17 @@ class _Runner:
     def _values_of(self, state: State) -> _Values:
         environment = dict(os.environ)
         for prefix, keys in self._settings.read(state):
-            environment |= to_variables(keys, prefix, self._options.allow)
+            settings = {it: keys[it] for it in keys if not self._is_own_lock(it)}
+            environment |= to_variables(settings, prefix, self._options.allow)
         check_total_size(self._options.command, environment)
         return _Values(environment, state)
+
+    def _is_own_lock(self, key: str) -> bool:
+        """Recognize the lock and its queue, which nodes of 2.0.0 do not mark."""
+        if self._lock is None:
+            return False
+        name = self._lock.name
+        return key in (name, f"{name}/waiting~") or key.startswith(f"{name}/waiting/")
 
     async def _validate(self, values: _Values) -> None:
         if self._validator is not None:

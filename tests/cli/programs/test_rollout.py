@@ -10,6 +10,7 @@ from hraftd.cli.exit_codes import NOT_RUN, USAGE
 from hraftd.cli.programs import checks
 from hraftd.cli.programs.signals import Signal, Signals
 from hraftd.cli.programs.supervisor import Outcome
+from hraftd.client.mirrors import Mirror
 from tests.cli.programs.world import FakeProgram, world
 
 __all__ = ["world"]
@@ -153,6 +154,16 @@ def test_restarts_take_turns_but_a_first_start_does_not_wait(world, forced):
     for _ in range(3):
         finish_stopping(world)
     assert (values(world), stopping(world)) == (["3"] * 3, [])
+
+
+def test_own_lock_causes_no_restart_even_without_a_mark(world, monkeypatch):
+    monkeypatch.setattr(Mirror, "skip_locks", lambda _: None)
+    for _ in range(2):
+        world.begin(ROLLING)
+    world.type("set app/x 2")
+    for _ in range(2):
+        finish_stopping(world)
+    assert (values(world), stopping(world)) == (["2", "2"], [])
 
 
 def test_lock_is_held_until_even_the_old_values_are_ready(world, forced):
