@@ -171,13 +171,18 @@ async def _explained(
     the node says why.
     """
     is_unknown = isinstance(error, OutcomeUnknown) and error.code is None
-    if not (is_unknown or str(error).endswith(OUTAGE_ADVICE)):
+    advice = OUTAGE_ADVICE if str(error).endswith(OUTAGE_ADVICE) else ""
+    is_unexplained = isinstance(error, Unavailable) and error.code is None
+    is_timeout = is_unexplained and str(error).startswith("timed out")
+    if not (is_unknown or advice or is_timeout):
         return error
     if (reason := await load(_WHY_LEADERLESS)(client, options)) is None:
         return error
     if is_unknown:
         return OutcomeUnknown(f"the request may or may not have taken effect: {reason}")
-    return Unavailable(f"timed out: {reason}{OUTAGE_ADVICE}", code=error.code)
+    return Unavailable(
+        f"timed out: {reason}{advice}", code=error.code, cause=Cause.NO_MAJORITY
+    )
 
 
 def _is_level_too_strict(error: HraftdError) -> bool:

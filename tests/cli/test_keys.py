@@ -419,6 +419,19 @@ def test_timeout_blames_only_a_node_that_does_not_respond(timeout, is_frozen):
     assert is_frozen or "no response" not in ran.err
 
 
+@pytest.mark.parametrize(
+    "command", ["export app", "delete --prefix app", "get a --level lease"]
+)
+def test_no_command_blames_a_node_that_waits_for_a_leader(command):
+    shell = Shell()
+    shell.group.cut("node2")
+    shell.group.ticks(200)
+    ran = shell.run(f"{command} --timeout 1s --endpoint localhost:11002")
+    assert ran.status == UNAVAILABLE
+    assert "there is no leader" in ran.err
+    assert "no response" not in ran.err
+
+
 def test_empty_standard_input_is_stored_only_on_request(shell, monkeypatch):
     def run(line, piped=b""):
         monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(piped)))
