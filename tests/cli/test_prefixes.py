@@ -1,6 +1,7 @@
 """A prefix means the same keys in every command, and ``history`` shows their past."""
 
 import json
+from itertools import cycle
 from shlex import quote
 
 import pytest
@@ -13,6 +14,18 @@ pytestmark = pytest.mark.medium
 
 #: These end in a letter, a vowel sign, a combining accent, a bracket and an emoji.
 NAMES = "app", "\u0938\u0947\u0935\u093e", "cafe\u0301", "app (old)", "\U0001f680"
+
+
+def hide_behind_load_balancer(shell):
+    """Return the only address left, which gives each request to the next node."""
+    sites = shell.network.sites
+    front, *_ = nodes = [*sites.values()]
+    for address in [*sites]:
+        del sites[address]
+    roots = cycle([node.getResourceFor(None) for node in nodes])
+    front.getResourceFor = lambda _: next(roots)
+    sites["balancer:80"] = front
+    return "balancer:80"
 
 
 def keys_in(shell):
@@ -79,7 +92,8 @@ def test_history_says_where_it_begins_once_older_changes_are_gone(tmp_path):
 
 
 @pytest.mark.parametrize("furthest", range(3))
-def test_history_uses_the_node_that_reaches_back_furthest(furthest):
+@pytest.mark.parametrize("is_balanced", [False, True])
+def test_history_uses_the_node_that_reaches_back_furthest(furthest, is_balanced):
     shell = Shell()
 
     def forget(*numbers):
@@ -92,7 +106,8 @@ def test_history_uses_the_node_that_reaches_back_furthest(furthest):
     shell.run("set db/port 2")
     forget(*{0, 1, 2} - {furthest})
     shell.run("set db/port 3")
-    lines = shell.run("history db").out.splitlines()
+    endpoint = hide_behind_load_balancer(shell) if is_balanced else "localhost:11000"
+    lines = shell.run(f"history db --endpoint {endpoint}").out.splitlines()
     assert [line[-1] for line in lines] == ["2", "3"]
 
 
