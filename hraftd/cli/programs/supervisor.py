@@ -209,6 +209,8 @@ class Supervisor:
                     self._reactor.callFromThread(self._report, text)
                 case ["ended", *fields]:
                     outcome = Outcome(*fields)
+                    # A process that was forked may have failed to execute the program.
+                    self.has_started &= outcome.error is None
         guard.wait()
         if outcome is None and unrelated is not None:
             posix_tree.kill_adopted(unrelated)

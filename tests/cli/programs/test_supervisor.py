@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from hraftd.cli.exit_codes import NOT_FOUND
 from hraftd.cli.programs.signals import Signal, Signals
 from hraftd.cli.programs.supervisor import Outcome, Supervisor
 from tests.tools.processes import DEADLINE
@@ -61,3 +62,16 @@ def test_program_is_not_started_after_a_signal_a_stop_request_or_the_deadline(
     while not outcomes:
         reactor.calls.get(timeout=DEADLINE)()
     assert outcomes == [expected]
+
+
+@pytest.mark.parametrize("exists", [False, True])
+def test_program_that_cannot_be_executed_has_not_started(exists: bool) -> None:
+    """A program that has run may exit with the same status."""
+    reactor = Reactor()
+    supervisor = Supervisor(reactor, Signals(reactor), grace=1, keep_leftovers=True)
+    line = python(f"raise SystemExit({NOT_FOUND})") if exists else ["no-such-program"]
+    outcomes: list[Outcome] = []
+    supervisor.start(line, os.environ).addCallback(outcomes.append)
+    while not outcomes:
+        reactor.calls.get(timeout=DEADLINE)()
+    assert (outcomes[0].status, supervisor.has_started) == (NOT_FOUND, exists)
