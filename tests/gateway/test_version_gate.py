@@ -206,15 +206,3 @@ class GateTests(GatedCluster):
         self.seen["a"]["c"] = NEWEST_VERSION
         assert entries_after_polls() == 1
         assert self.required() == [NEWEST_VERSION] * 3
-
-    def test_follower_uses_a_version_only_once_no_leader_can_refuse_it(self) -> None:
-        self.seen["b"].update(a=NEWEST_VERSION, c=NEWEST_VERSION)
-        gate = self.gates["b"]
-        self.group.ticks(8)
-        assert gate.allows(NEWEST_VERSION)
-        assert not gate.is_in_use(NEWEST_VERSION)
-        # A new member has yet to receive the entry that raised the version.
-        self.patch(type(self.group.servers["b"].health), "has_caught_up", False)
-        assert gate.is_in_use(NEWEST_VERSION)
-        self.seen["b"]["c"] = NEWEST_VERSION - 1
-        assert not gate.is_in_use(NEWEST_VERSION)

@@ -10,7 +10,6 @@ from typing import Any
 import pytest
 from twisted.internet.task import Clock
 
-from hraftd.node.kv.commands import MARKS_VERSION, RequireVersion
 from hraftd.node.kv.store import KeyValueStore
 from hraftd.node.logs.log_writer import MAX_LENGTH
 from hraftd.node.web.access.audit import AuditLog
@@ -187,7 +186,6 @@ def test_only_true_renewals_are_omitted(
     body: dict, expected: list[str], header: str
 ) -> None:
     node = Audited()
-    node.node.gateway.write(RequireVersion(MARKS_VERSION))
     post(node, "/key", {"a": "me"})
     post(node, "/key?ttl=60", {"lock": "me"})
     waiting = {"then": [{"set": WAITER, "value": "me", "ttl": 60}]}

@@ -1,0 +1,43 @@
+"""The header ``Hraftd-Ephemeral`` marks keys as soon as the cluster allows it."""
+
+import pytest
+
+from hraftd.common.releases import CURRENT, UNKNOWN
+from hraftd.node.gateway.writes.version_upgrade import VersionUpgrade
+from tests.tools.virtual_cluster import cluster
+
+__all__ = ["cluster"]
+
+pytestmark = pytest.mark.medium
+
+LOCK = {"Hraftd-Ephemeral": "lock"}
+
+
+@pytest.mark.parametrize(
+    ("uninformed", "mark"), [("", "lock"), ("a", None), ("b", None), ("ab", None)]
+)
+def test_lock_is_taken_whatever_the_nodes_know_of_a_member(
+    cluster, monkeypatch, uninformed, mark
+):
+    """The version has not risen yet. The leader is ``a``, and ``b`` gets the write."""
+    monkeypatch.setattr(VersionUpgrade, "poll", lambda _: None)
+    cluster.boot()
+    cluster.elect("a")
+    for name in uninformed:
+        gate = cluster.nodes[name].gateway.gate
+        gate._last_version = lambda peer: UNKNOWN if peer == "c" else CURRENT
+    headers = LOCK | {"If-None-Match": "*", "Idempotency-Key": "once"}
+    cluster.succeed("PUT /key/job?ttl=60&forward", b"me", headers, name="b")
+    assert cluster.succeed("GET /key/job").headers["Hraftd-Ephemeral"] == mark
+
+
+def test_mark_is_refused_where_it_could_not_be_kept(cluster):
+    cluster.boot()
+    for line, body, headers, status in (
+        ("PUT /key/k?forward", b"v", {"Hraftd-Ephemeral": "yes"}, 400),
+        ("POST /key?forward", {"k": "v"}, LOCK, 400),
+        ("PUT /key/etcd/key/k?forward", b"v", LOCK, 400),
+        ("PATCH /key/etcd/members?ttl=9&forward", b"", LOCK, 400),
+        ("PUT /key/etcd/upgrade-lock?forward", b"v", LOCK, 200),
+    ):
+        assert cluster.request(line, body, headers).status == status, line
