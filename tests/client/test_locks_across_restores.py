@@ -6,6 +6,7 @@ import pytest
 from twisted.internet.defer import Deferred
 
 from hraftd.client import Get
+from hraftd.node.gateway.writes.version_gate import VersionGate
 from tests.tools.virtual_cluster import cluster
 
 __all__ = ["cluster"]
@@ -107,6 +108,37 @@ def test_lock_that_only_the_backup_has_is_free(cluster, kind, keys):
     assert restored["keys"] == 0
     [warning] = restored["warnings"]
     assert warning.startswith(f"left out {keys} of locks and presences")
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_renewal_marks_all_keys_from_before_the_upgrade(cluster, kind, monkeypatch):
+    def marks():
+        keys = cluster.succeed("GET /key?level=linearizable").content["keys"]
+        return {it["key"]: it.get("ephemeral") for it in keys}
+
+    cluster.boot()
+    backup = backup_of(cluster)
+    with monkeypatch.context() as before_upgrade:
+        before_upgrade.setattr(VersionGate, "is_in_use", lambda *_: False)
+        holder = Contender(cluster, 1, KINDS[kind], ttl=6).holding()
+        Contender(cluster, 2, KINDS[kind], ttl=6)
+        cluster.wait(5)
+        keys = marks()
+        assert set(keys.values()) == {None}
+    cluster.wait(5)
+    restore(cluster, backup)
+    assert marks() == dict.fromkeys(keys, "lock")
+    assert holder.lock.is_held
+
+
+def test_renewal_leaves_data_that_has_replaced_a_limit_key_unmarked(cluster):
+    cluster.boot()
+    holder = Contender(cluster, 1, KINDS["semaphore"], ttl=6).holding()
+    cluster.succeed("PUT /key/job?forward", b"data")
+    cluster.wait(5)
+    [data, _] = cluster.succeed("GET /key?level=linearizable").content["keys"]
+    assert "ephemeral" not in data
+    assert holder.lock.is_held
 
 
 def test_only_running_programs_are_present_after_a_restore(cluster):

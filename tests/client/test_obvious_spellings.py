@@ -26,6 +26,7 @@ CALLS = {
 #: Ways to write to the key of a held lock, given the lock's value.
 OVERWRITES = {
     "set": lambda client, _: client.set("counter", "1 or more"),
+    "md5sum": lambda client, _: client.set("counter", f"{'0' * 32}  file"),
     "append": lambda client, old: client.set("counter", f"{old} and more"),
     "update": lambda client, _: client.update("counter", lambda _: "1"),
 }
