@@ -431,6 +431,11 @@ def test_limit_on_operations_admits_three_full_lists_and_is_never_lowered() -> N
     assert limits == evolve(settings_for().limits, max_etcd_list=128)
 
 
+def test_whole_requests_are_limited_only_if_the_flag_is_given() -> None:
+    assert settings_for("--max-request-bytes 2000").limits.max_etcd_write_bytes == 2000
+    assert settings_for().limits.max_etcd_write_bytes == float("inf")
+
+
 def test_configuration_file_replaces_other_flags_unless_they_concern_security() -> None:
     Path("f").write_text(
         "name: x\nwal-dir:\nproxy: off\nsnapshot-count: 7\nlog-outputs: [stderr]\n"

@@ -27,6 +27,19 @@ def test_each_list_of_a_transaction_is_limited(txn, status):
     assert (b"too many operations" in answer.body) == (status == 400)
 
 
+@pytest.mark.parametrize(("spare", "status"), [(0, 200), (-1, 400)])
+def test_limit_on_a_request_covers_all_of_its_keys_and_values(spare, status):
+    puts = [{"key": b64(key), "value": b64("value")} for key in "ab"]
+    size = len("a" + "value")
+    node = EtcdNode(limits=Limits(max_etcd_write_bytes=size + spare))
+    assert node.call(None, "kv/put", **puts[0]).code == status
+    # Like etcd, a node limits only writes.
+    assert node.call(None, "kv/txn", success=[READ] * 2 * size).code == 200
+    node = EtcdNode(limits=Limits(max_etcd_write_bytes=2 * size + spare))
+    both = [{"request_put": put} for put in puts]
+    assert node.call(None, "kv/txn", success=both).code == status
+
+
 @pytest.mark.parametrize(("given", "cost"), [(1, QUICK.bcrypt_cost), (5, 5)])
 def test_bcrypt_cost_is_raised_but_never_lowered(given, cost):
     node = EtcdNode(limits=Limits(min_bcrypt_cost=given))

@@ -122,6 +122,7 @@ class EtcdOptions(Options):
 
     def __init__(self, flags: Mapping[str, str]) -> None:
         super().__init__()
+        self._given_flags = flags
         self._flags = {**_DEFAULTS, **flags}
         self.spelling = ETCD
         if flags.get("initial-cluster") == "default=http://localhost:2380":
@@ -193,7 +194,7 @@ class EtcdOptions(Options):
     def postOptions(self) -> None:
         super().postOptions()
         assert self.settings is not None
-        limits = limits_of(self._flags, self.settings.limits)
+        limits = limits_of(self._given_flags, self.settings.limits)
         self.settings = evolve(self.settings, limits=limits)
 
     def _urls(self, flag: str) -> list[_Url]:

@@ -98,10 +98,12 @@ def limits_of(flags: Mapping[str, str], usual: Limits) -> Limits:
     cost = int(_amount(flags, "bcrypt-cost"))
     if cost > MAX_COST:
         raise FlagError(f"--bcrypt-cost must be at most {MAX_COST}")
+    limits_requests = _amount(flags, "max-request-bytes") > 0
     return evolve(
         usual,
         max_operations=most,
         max_etcd_list=each or inf,
+        max_etcd_write_bytes=usual.max_value_bytes if limits_requests else inf,
         max_idle_seconds=interval,
         min_bcrypt_cost=cost,
     )

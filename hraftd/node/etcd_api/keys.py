@@ -27,6 +27,7 @@ from hraftd.node.kv.etcd.checks import (
     check_part,
     longest_list,
     parts_of,
+    payload_bytes,
 )
 from hraftd.node.kv.etcd.errors import future_revision, revision_compacted
 from hraftd.node.kv.etcd.layout import COMPACTED, KEYS, name_of, span_of
@@ -59,6 +60,8 @@ _FEW_KEYS = 300
 
 #: How many parts of a request are checked before yielding to the reactor.
 _AT_ONCE = 200
+
+_TOO_LARGE = "etcdserver: request is too large"
 
 
 class _Named(NamedTuple):
@@ -132,6 +135,8 @@ class KeyService:
                 may_write = await run_in_steps(checking, self._clock.callLater)
             else:
                 may_write = self._check(request, fields, named)
+            if may_write and self._is_too_large(fields):
+                raise wire.etcd_refusal(400, _TOO_LARGE)
         finally:
             writes = named.writes
             request.record_target(
@@ -162,6 +167,10 @@ class KeyService:
         return wire.answer_of(
             request, await self._backend.requests.read(fields, None, level_of(fields))
         )
+
+    def _is_too_large(self, write: requests.KeyRequest) -> bool:
+        most = self._backend.limits.max_etcd_write_bytes
+        return most < inf and payload_bytes(write) > most
 
     def _check_txn(self, request: AnyRequest, txn: Txn, named: _Named) -> Steps[bool]:
         """Like :meth:`_check`, for all parts of a transaction."""
@@ -197,7 +206,7 @@ class KeyService:
         check_key(name, limits)
         if isinstance(part, Put):
             if len(part.value) > limits.max_value_bytes:
-                raise wire.etcd_refusal(400, "etcdserver: request is too large")
+                raise wire.etcd_refusal(400, _TOO_LARGE)
             range_end = b""
             is_write = True
             reads = part.prev_kv
@@ -322,6 +331,7 @@ class KeyService:
         is_allowed = (
             put.key
             and len(put.value) <= limits.max_value_bytes
+            and not self._is_too_large(fields)
             and min(limits.max_operations, limits.max_etcd_list) >= MAX_PARTS
             and (user is None or user.rights.covers_name(name, is_write=True))
             and self.may_read_at_once(name, user)

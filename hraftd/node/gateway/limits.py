@@ -22,6 +22,8 @@ class Limits:
     max_operations: int = 10_000
     #: The length of each list in an etcd transaction, if ``--max-txn-ops`` is given.
     max_etcd_list: float = inf
+    #: All keys and values in an etcd write, if ``--max-request-bytes`` is given.
+    max_etcd_write_bytes: float = inf
     #: Shortens the interval at which an idle watcher is sent the current index.
     max_idle_seconds: float = inf
     #: Raises the cost at which the passwords of etcd's users are hashed.

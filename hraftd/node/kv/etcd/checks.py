@@ -54,6 +54,15 @@ def parts_of(
             yield inner
 
 
+def payload_bytes(request: KeyRequest) -> int:
+    """Return the total size of a request's keys and values."""
+    return sum(
+        len(getattr(part, field, b""))
+        for part in parts_of(request)
+        for field in ("key", "range_end", "value")
+    )
+
+
 def check_part(part: Compare | Range | Put | DeleteRange) -> None:
     """Raise ``EtcdError`` if a comparison or an operation is invalid."""
     if not part.key:
