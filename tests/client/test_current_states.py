@@ -10,8 +10,6 @@ from twisted.internet.defer import CancelledError, Deferred
 from hraftd.client import Closed, Unavailable, transactions
 from hraftd.client.streams.event_stream import HEARTBEAT_SECONDS
 from hraftd.node.kv.commands import Delete, Set
-from hraftd.node.web.routes import watch as watch_route
-from hraftd.node.web.watching.watcher import ALIVE_SECONDS, Watcher
 from tests.client import HEAD, A, B, FakeResponse, World, chunk
 from tests.client.chaos import KEYS, Chaos, MirroredCluster
 from tests.client.listings import read_prefix
@@ -21,15 +19,6 @@ from tests.tools.seeds import SEED
 
 #: The manual's bound, in seconds.
 BOUND = 5
-
-
-@pytest.fixture(params=["0.6", "0.4", "0.1"])
-def _nodes_of_each_age(request, monkeypatch) -> None:
-    """Make nodes report progress as rarely as a release did."""
-    if request.param != "0.6":
-        monkeypatch.setattr(watch_route, "_HEARTBEAT", b"Unknown")
-    if request.param == "0.1":
-        monkeypatch.setattr(Watcher, "announces_catching_up", False)
 
 
 class ModelledCluster(MirroredCluster):
@@ -80,7 +69,6 @@ class ModelledCluster(MirroredCluster):
 
 
 @pytest.mark.medium
-@pytest.mark.usefixtures("_nodes_of_each_age")
 def test_export_reads_a_state_that_existed_while_it_ran() -> None:
     world = ModelledCluster(Random(SEED))
     for _ in range(15):
@@ -89,7 +77,6 @@ def test_export_reads_a_state_that_existed_while_it_ran() -> None:
 
 
 @pytest.mark.medium
-@pytest.mark.usefixtures("_nodes_of_each_age")
 def test_mirror_moves_forward_through_states_that_existed() -> None:
     """It does so from its start, and when it reloads."""
     world = ModelledCluster(Random(SEED))
@@ -112,17 +99,12 @@ def test_mirror_moves_forward_through_states_that_existed() -> None:
 
 @pytest.mark.medium
 @pytest.mark.parametrize("key", ["p/watched", "elsewhere"])
-@pytest.mark.usefixtures("_nodes_of_each_age")
-def test_mirror_reaches_the_index_of_a_write(key: str, request) -> None:
+def test_mirror_reaches_the_index_of_a_write(key: str) -> None:
     world = ModelledCluster(Random(SEED))
     mirror = world.result_of(world.client.mirror("p/").start())
-    # Without an announcement, the mirror waits for the periodic progress event.
-    is_announced = "0.1" not in request.node.name or key == "p/watched"
     for value in "123":
         index = world.result_of(world.client.set(key, value))
-        world.result_of(
-            mirror.wait_for(index, timeout=1 if is_announced else ALIVE_SECONDS + 3)
-        )
+        world.result_of(mirror.wait_for(index, timeout=1))
         assert mirror.get("p/watched") == (value if key == "p/watched" else None)
 
 

@@ -15,13 +15,12 @@ from attrs import define, evolve, field, frozen
 from hraftd.cli.etcd.translation import EtcdOptions
 from hraftd.cli.node.options import Options
 from hraftd.node.kv.codec import kind_of
-from hraftd.node.kv.commands import BackupChunk
+from hraftd.node.kv.commands import NEWEST_VERSION, BackupChunk
 from hraftd.node.kv.store import KeyValueStore
 from hraftd.node.listening import CannotStart
 from hraftd.node.node import Node
 from hraftd.node.resources.memory import MemoryLimit
 from hraftd.node.system import System
-from hraftd.peers.hello import WIRE_VERSION
 from hraftd.raft.configuration import Server
 from hraftd.simulator.whole.checks.acknowledgements import Acknowledgements
 from hraftd.simulator.whole.checks.promises import Promise
@@ -197,7 +196,7 @@ class Machine:
     #: The seconds by which its time of day is wrong.
     clock_error: float = 0.0
     #: The newest wire version that its next run offers.
-    wire_version: int = WIRE_VERSION
+    wire_version: int = NEWEST_VERSION
     #: Whether it began with an older one, so that some locks may lack their marks.
     began_older: bool = False
     #: Whether the node's syncs fail.

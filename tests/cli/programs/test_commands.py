@@ -115,13 +115,15 @@ def test_nested_hraftd_command_accepts_the_lock_environment_variables(
 
 
 @slow
-def test_lock_says_why_it_waits_for_a_key_without_a_ttl(
+def test_lock_refuses_a_key_without_a_ttl(
     hraftd: Hraftd, client: Client, job: Job, key: str
 ) -> None:
     client.set(key, "data")
     waiter = hraftd("lock", key, "--", *job.line())
-    [line] = until(lambda: waiter.lines, "it explains the wait")
-    assert line.startswith(f"hraftd lock: waiting for the lock {key!r}, but")
+    assert waiter.ended() != 0
+    [line] = waiter.lines
+    assert repr(key) in line
+    assert "TTL" in line
 
 
 @slow

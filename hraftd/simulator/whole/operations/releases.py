@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from hraftd.peers.hello import WIRE_VERSION
+from hraftd.node.kv.commands import NEWEST_VERSION
 from hraftd.simulator.whole.checks.promises import Promise
 from hraftd.simulator.whole.checks.timeline import Cause
 from hraftd.simulator.whole.users.locks import is_lock
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from hraftd.simulator.whole.operations.upkeep import Upkeep
     from hraftd.simulator.whole.users.user import User
 
-_PREVIOUS = WIRE_VERSION - 1
+_PREVIOUS = NEWEST_VERSION - 1
 
 #: The probability that the operator rolls a node back before going on.
 _ROLLBACK_CHANCE = 0.3
@@ -51,14 +51,14 @@ class Releases:
             return await self._backups.ensure() and await self._backups.restore()
         *others, last = rng.sample(cluster.members, len(cluster.members))
         for machine in others:
-            await self._restart(machine, WIRE_VERSION)
+            await self._restart(machine, NEWEST_VERSION)
         if others and rng.random() < _ROLLBACK_CHANCE:
             await self._restart(others[0], _PREVIOUS)
-            await self._restart(others[0], WIRE_VERSION)
+            await self._restart(others[0], NEWEST_VERSION)
         if await self._backups.ensure():
             await self._backups.restore()
         self._can_roll_back = False
-        await self._restart(last, WIRE_VERSION)
+        await self._restart(last, NEWEST_VERSION)
         while not self._are_locks_marked():
             await self._user.sleep(0.2)
         return True
@@ -74,7 +74,7 @@ class Releases:
         """Return whether the version has risen, and every lock was renewed since."""
         state = self._cluster.history.timeline.latest.state
         locks = filter(is_lock, state.deadlines)
-        return state.version == WIRE_VERSION and state.marks.keys() >= set(locks)
+        return state.version == NEWEST_VERSION and state.marks.keys() >= set(locks)
 
     def _check_rollback_is_possible(self, *_: Moment | Machine) -> None:
         """Check that nothing new is applied while the last node awaits its upgrade."""
