@@ -7,6 +7,7 @@ from twisted.internet.defer import Deferred
 
 from hraftd.client import Get
 from hraftd.node.gateway.writes.version_gate import VersionGate
+from hraftd.node.kv.commands import MARKS_VERSION
 from tests.tools.virtual_cluster import cluster
 
 __all__ = ["cluster"]
@@ -119,7 +120,7 @@ def test_renewal_marks_all_keys_from_before_the_upgrade(cluster, kind, monkeypat
     cluster.boot()
     backup = backup_of(cluster)
     with monkeypatch.context() as before_upgrade:
-        before_upgrade.setattr(VersionGate, "is_in_use", lambda *_: False)
+        before_upgrade.setattr(VersionGate, "allows", lambda _, it: it < MARKS_VERSION)
         holder = Contender(cluster, 1, KINDS[kind], ttl=6).holding()
         Contender(cluster, 2, KINDS[kind], ttl=6)
         cluster.wait(5)
