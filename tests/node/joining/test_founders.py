@@ -17,6 +17,7 @@ from hraftd.cli.etcd.translation import EtcdOptions
 from hraftd.client import Client, HraftdError
 from hraftd.node.gateway.etcd.roster import numeric_id
 from hraftd.node.gateway.forwarding import OnFollower
+from hraftd.node.kv.commands import NEWEST_VERSION
 from hraftd.raft.configuration import Suffrage
 from hraftd.server.requests.refusals import Refusal
 from tests.tools.virtual_cluster import PATIENCE, VirtualCluster, cluster, host_of
@@ -46,6 +47,21 @@ def test_late_member_completes_a_majority(
         assert cluster.has(later, "k")
     assert not [it for it in map(formatEvent, events) if "start over" in it]
     cluster.write(later, "more")
+
+
+def test_only_a_member_that_has_run_holds_back_a_wire_version(
+    cluster: VirtualCluster,
+) -> None:
+    cluster.start("ab")
+    cluster.write("a", "k")
+    gateway = cluster.nodes["a"].gateway
+    cluster.until(lambda: gateway.store.version == NEWEST_VERSION)
+    cluster.start("c")
+    cluster.until_published()
+    cluster.kill("ac")
+    cluster.start("a")
+    cluster.write("a", "more")
+    assert cluster.nodes["a"].gateway.gate.outdated_members(NEWEST_VERSION) == ["c"]
 
 
 def test_first_start_refuses_no_peer(cluster: VirtualCluster) -> None:
