@@ -201,6 +201,7 @@ def test_key_comes_back_with_the_time_that_it_has_left(
     assert {it["key"]: it["ttl"] for it in keys} == pytest.approx(left, abs=1)
     assert len(warnings) == (warning is not None)
     assert all(it.startswith(f"left out {warning}") for it in warnings)
+    assert all(("revives" in it) == (change is without_time) for it in warnings)
 
 
 def test_session_that_resembles_a_lock_is_restored(cluster):

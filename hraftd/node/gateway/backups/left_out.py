@@ -43,12 +43,13 @@ def aged(first_chunk: bytes, backup: BackupHeader, time_of_day: float) -> bytes:
 def describe(counts: LeftOut, backup: BackupHeader) -> list[str]:
     """Return a warning for each reason why keys are left out."""
     expiry = (
-        "whose TTL has ended since the backup was taken"
+        f"whose TTL has ended since the backup was taken; {_HOW_TO_RESUME}"
         if backup.time
-        else "with a TTL, because this older backup does not say when it was taken"
+        else "with a TTL, because this older backup does not say when it was taken; "
+        f"{_HOW_TO_RESUME}. That also revives its locks, which are not marked as such"
     )
     reasons = (
-        (counts.expired, f"{expiry}; {_HOW_TO_RESUME}"),
+        (counts.expired, expiry),
         (counts.released, "of locks and presences that this cluster does not have"),
         (counts.leased, "of etcd's API with a lease that this cluster does not have"),
         (counts.occupied, "whose name a running program now uses for an ephemeral key"),
