@@ -28,7 +28,7 @@ class CycleTests(WithNode):
     def fail_next_proposal(self, make_error):
         server = self.node.server
 
-        def fail_once(command, since):
+        def fail_once(command, *checks):
             del server.propose
             return fail(make_error())
 

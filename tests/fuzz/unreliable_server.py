@@ -33,7 +33,7 @@ class UnreliableServer(ScriptedServer):
         self.outcome = self.rng.choice([done, None, *errors])
         self.leaders_outcome = self.rng.choice([done, None, *errors, *UNANSWERED])
 
-    def propose(self, command: bytes, since: int | None = None) -> Deferred:
+    def propose(self, command: bytes, *checks: int | None) -> Deferred:
         self._choose(Applied(1, KeyValueStore().apply(1, command)), _OF_KEYS)
         return super().propose(command)
 

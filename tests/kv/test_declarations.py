@@ -66,6 +66,7 @@ RELEASED = {
     "kv.commands.SetAccounts": "6 accounts",
     "kv.etcd.batches.EtcdBatch": "7 commands read_bytes",
     "kv.commands.RenewLeases": "7 leases",
+    "kv.commands.SetUsers": "8 users",
     "kv.commands.MarkedTransaction": "8 conditions then otherwise mark",
     "kv.etcd.commands.EtcdCommand": "4",
     "kv.etcd.requests.Put": "4 key value lease prev_kv ignore_value ignore_lease",

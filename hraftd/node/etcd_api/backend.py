@@ -9,7 +9,6 @@ import msgspec
 from hraftd.node.etcd_api import wire
 from hraftd.node.etcd_api.execution import EtcdRequests
 from hraftd.node.etcd_api.old_data.minimum_revision import raise_revision
-from hraftd.node.etcd_api.rights import writable_by
 from hraftd.node.etcd_api.waiters import Waiters
 from hraftd.node.gateway.etcd.roster import numeric_id
 from hraftd.node.kv.etcd.layout import COMPACTED, compacted_revision
@@ -90,5 +89,5 @@ class Backend:
 
     async def write(self, request: AnyRequest, fields: WriteRequest) -> Answer:
         """Execute a write on behalf of a request's user."""
-        writable = writable_by(request.as_user)
-        return wire.answer_of(request, await self.requests.write(fields, writable))
+        outcome = await self.requests.write(fields, request.as_user)
+        return wire.answer_of(request, outcome)

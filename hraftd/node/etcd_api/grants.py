@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from hraftd.node.etcd_api.execution import EtcdRequests
     from hraftd.node.etcd_api.renewals import Renewals
     from hraftd.node.gateway.gateway import Gateway
-    from hraftd.node.kv.etcd.leases import Prefixes
+    from hraftd.security.users import User
 
 #: A node has enough grants in flight for this rate. The longest round trip that counts
 #: gives the maximum.
@@ -70,7 +70,7 @@ class Grants:
         self._queue: FairQueue[Deferred[None]] = FairQueue()
 
     async def grant(
-        self, lease: int, seconds: int, writable: Prefixes, flow: Hashable
+        self, lease: int, seconds: int, user: User | None, flow: Hashable
     ) -> tuple[Evaluated, int]:
         """
         Create a lease, with a new id if ``lease`` is 0.
@@ -95,9 +95,9 @@ class Grants:
             began = now()
             if lease:
                 # If a repeat found the lease, it might be another client's.
-                granted = await self._etcd.write(Grant(lease, seconds), writable)
+                granted = await self._etcd.write(Grant(lease, seconds), user)
             else:
-                granted = await self._grant_with_new_id(seconds, writable)
+                granted = await self._grant_with_new_id(seconds, user)
             if granted[0].status == 200:
                 self._renewals.record_round_trip(began)
             return granted
@@ -117,7 +117,7 @@ class Grants:
             admitted.callback(None)
 
     async def _grant_with_new_id(
-        self, seconds: int, writable: Prefixes
+        self, seconds: int, user: User | None
     ) -> tuple[Evaluated, int]:
         lease = 0
 
@@ -125,16 +125,16 @@ class Grants:
             nonlocal lease
             if lease:
                 # If the last attempt has succeeded, a renewal responds like a grant.
-                result, revision = await self._etcd.write(KeepAlive(lease), writable)
+                result, revision = await self._etcd.write(KeepAlive(lease), user)
                 if result.status != 200 or "TTL" in msgspec.json.decode(result.text):
                     return result, revision
             # With the same id, a late attempt could revive a lease that has ended.
             lease = self._gateway.rng.getrandbits(62) + 1
-            return await self._etcd.write(Grant(lease, seconds), writable)
+            return await self._etcd.write(Grant(lease, seconds), user)
 
         return await self._etcd.repeat(attempt)
 
-    async def revoke(self, lease: int, writable: Prefixes) -> tuple[Evaluated, int]:
+    async def revoke(self, lease: int, user: User | None) -> tuple[Evaluated, int]:
         """Delete a lease and its keys. Like Go's client, this repeats the request."""
         existed = self._gateway.store.stored(f"{LEASES}{lease}") is not None
         attempts = 0
@@ -142,7 +142,7 @@ class Grants:
         async def attempt() -> tuple[Evaluated, int]:
             nonlocal attempts
             attempts += 1
-            result, revision = await self._etcd.write(Revoke(lease), writable)
+            result, revision = await self._etcd.write(Revoke(lease), user)
             if result.status == 404 and attempts > 1:
                 current = self._gateway.history.etcd_revision(revision)
                 return Evaluated(200, current, "{}", ran_else=False), revision

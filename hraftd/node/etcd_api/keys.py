@@ -17,7 +17,6 @@ from hraftd.node.etcd_api.rights import (
     allows,
     require,
     require_maintenance,
-    writable_by,
 )
 from hraftd.node.gateway.forwarding import OnFollower
 from hraftd.node.kv.commands import Set, Transaction
@@ -255,7 +254,8 @@ class KeyService:
             write = Transaction(
                 (unchanged,), (Set(((COMPACTED, str(fields.revision)),)),)
             )
-            result = (await self._gateway.write(write, OnFollower.FORWARD)).result
+            written = await self._gateway.write(write, OnFollower.FORWARD, user=user)
+            result = written.result
             if isinstance(result, TransactionResult) and result.succeeded:
                 # The client's next watch on this node must see it.
                 await backend.until_fresh()
@@ -336,19 +336,15 @@ class KeyService:
             and (user is None or user.rights.covers_name(name, is_write=True))
             and self.may_read_at_once(name, user)
         )
-        return (
-            self._backend.requests.submit(fields, writable_by(user))
-            if is_allowed
-            else None
-        )
+        return self._backend.requests.submit(fields, user) if is_allowed else None
 
     async def finish_write(
         self, fields: Put | Txn, first: Pending[Written], request: AnyRequest
     ) -> Answer:
         """Return the response to a write whose first attempt has been made."""
         assert request.complete_at is not None
-        writable = writable_by(request.as_user)
+        user = request.as_user
         end = request.complete_at + TRY_SECONDS
         return wire.answer_of(
-            request, await self._backend.requests.complete(fields, writable, end, first)
+            request, await self._backend.requests.complete(fields, user, end, first)
         )

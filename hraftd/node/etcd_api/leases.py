@@ -11,7 +11,7 @@ from hraftd.common.parsing import MAX_TTL_SECONDS, ReadLevel
 from hraftd.node.etcd_api import wire
 from hraftd.node.etcd_api.grants import Grants
 from hraftd.node.etcd_api.renewals import Renewals
-from hraftd.node.etcd_api.rights import readable_by, require_leases, writable_by
+from hraftd.node.etcd_api.rights import readable_by, require_leases
 from hraftd.node.gateway import availability
 from hraftd.node.gateway.availability import Need
 from hraftd.node.kv.etcd import requests
@@ -57,10 +57,9 @@ class LeaseService:
             raise EtcdError(400, "too large lease TTL", OUT_OF_RANGE)
         _record_lease(request, fields.ID)
         seconds = max(fields.TTL, 1)
-        writable = writable_by(request.as_user)
         # An HTTP connection has only one request at a time, so those share a flow.
         flow = request.channel if request.channel.is_multiplexed else None
-        outcome = await self._grants.grant(fields.ID, seconds, writable, flow)
+        outcome = await self._grants.grant(fields.ID, seconds, request.as_user, flow)
         text, revision = wire.answer_of(request, outcome)
         _record_lease(request, msgspec.json.decode(text)["ID"])
         return text, revision
@@ -80,9 +79,8 @@ class LeaseService:
         request.record_target(KeysAndRanges([f"{LEASES}{it}" for it in leases], []))
         # A renewal only restarts the lease's own TTL, so the audit log leaves it out.
         request.only_reads = True
-        writable = writable_by(request.as_user)
         since = request.complete_at or 0.0
-        return await self._renewals.renew(leases, writable, since)
+        return await self._renewals.renew(leases, request.as_user, since)
 
     async def _revoke(self, request: AnyRequest, fields: requests.Revoke) -> Answer:
         names = [f"{LEASES}{fields.ID}"]
@@ -91,7 +89,7 @@ class LeaseService:
             for attachment, _ in islice(attachments, _AUDITED_KEYS):
                 names.append(split_attachment(attachment)[1])
         request.record_target(KeysAndRanges(names, []))
-        outcome = await self._grants.revoke(fields.ID, writable_by(request.as_user))
+        outcome = await self._grants.revoke(fields.ID, request.as_user)
         return wire.answer_of(request, outcome)
 
     async def _read_leases(

@@ -27,7 +27,7 @@ from twisted.python.failure import Failure
 from hraftd.common.keepalive import enable_client_keepalive
 from hraftd.common.parsing import ReadLevel
 from hraftd.node.etcd_api import wire
-from hraftd.node.etcd_api.rights import allows, require, writable_by
+from hraftd.node.etcd_api.rights import allows, require
 from hraftd.node.gateway.pending import Pending
 from hraftd.node.kv.etcd.layout import name_of, span_of
 from hraftd.node.kv.etcd.requests import (
@@ -184,10 +184,10 @@ class Queue:
     async def _write_eventually(self, txn: Txn) -> None:
         """Repeat a write until it has been applied, or this node stops."""
         requests = self._backend.requests
-        writable = writable_by(self._request.as_user)
         while not self._backend.watchers.is_stopped:
             try:
-                await requests.write(txn, writable)
+                # The key must leave the queue even if its user has been removed.
+                await requests.write(txn, None)
             except Refusal as refusal:
                 await requests.pause_after(refusal)
             else:

@@ -12,6 +12,7 @@ if TYPE_CHECKING:
     from twisted.internet.defer import Deferred
 
     from hraftd.node.gateway.pending import Pending
+    from hraftd.node.gateway.writes.user_check import Writer
 
 
 class Callee(Protocol):
@@ -30,7 +31,12 @@ class Callee(Protocol):
         """The last index that the node has applied, as clients see it."""
 
     def call(
-        self, name: str, body: bytes, key: str | None, since: int | None = None
+        self,
+        name: str,
+        body: bytes,
+        key: str | None,
+        since: int | None = None,
+        user: Writer | None = None,
     ) -> Pending[bytes]:
         """
         Run a command, unless it has already run with this idempotency key.
@@ -40,7 +46,13 @@ class Callee(Protocol):
         """
 
     def retry(
-        self, name: str, body: bytes, key: str, age: float, since: int | None = None
+        self,
+        name: str,
+        body: bytes,
+        key: str,
+        age: float,
+        since: int | None = None,
+        user: Writer | None = None,
     ) -> Pending[bytes]:
         """
         Like :meth:`call`, but also refuse if a key of this age may have been forgotten.

@@ -91,10 +91,13 @@ class Forwarding:
         """Return the number of forwarded requests in flight."""
         return len(self._in_flight)
 
-    def propose(self, command: bytes, since: int | None) -> Deferred[Written]:
+    def propose(
+        self, command: bytes, since: int | None, users_revision: int | None
+    ) -> Deferred[Written]:
         """Propose a command on this server; its outcome has the index for clients."""
         # The callback runs before the next entry is applied, which may be a restore.
-        return self._server.propose(command, since).addCallback(self._with_own_offset)
+        applied = self._server.propose(command, since, users_revision)
+        return applied.addCallback(self._with_own_offset)
 
     def _with_own_offset(self, applied: Applied) -> Written:
         return Written(self._store.client_index(applied.index), applied.result)

@@ -15,6 +15,7 @@ never as *failed*.
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING
 
 from attrs import define
@@ -23,6 +24,7 @@ from twisted.internet.error import TimeoutError
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
+from hraftd.common.causes import Cause
 from hraftd.common.overload.concurrency_limit import ConcurrencyLimit
 from hraftd.common.overload.load_shedder import LoadShedder
 from hraftd.common.overload.write_queue import WriteQueue
@@ -46,6 +48,11 @@ from hraftd.node.gateway.writes.attempts import Attempts
 from hraftd.node.gateway.writes.batching import WriteBatcher
 from hraftd.node.gateway.writes.outcomes import Written, outcome_of
 from hraftd.node.gateway.writes.quota import Quota
+from hraftd.node.gateway.writes.user_check import (
+    UserCheck,
+    UsersOutdated,
+    mark_outdated,
+)
 from hraftd.node.kv.codec import encode_command, encode_in_steps
 from hraftd.node.kv.commands import (
     DeletePrefix,
@@ -53,6 +60,7 @@ from hraftd.node.kv.commands import (
     JournalEntry,
     RequireVersion,
     SetAccounts,
+    SetUsers,
     Timestamped,
     parts_of,
 )
@@ -62,13 +70,15 @@ from hraftd.server.requests.error_codes import ErrorCode
 from hraftd.server.requests.refusals import Refusal, refusal_of, unavailable, unknown
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Sequence
     from random import Random
 
     from twisted.internet.interfaces import IReactorTime
 
+    from hraftd.interfaces import Applied
     from hraftd.node.gateway.application import ApplicationSlot
     from hraftd.node.gateway.writes.quota import QuotaSource
+    from hraftd.node.gateway.writes.user_check import Writer
     from hraftd.node.gateway.writes.version_gate import VersionGate
     from hraftd.node.kv.commands import Command, Write
     from hraftd.node.kv.etcd.commands import EtcdCommand
@@ -114,6 +124,7 @@ class Gateway:
     :ivar gate: decides which commands the cluster can use.
     :ivar quota: decides what the leader accepts when its memory or disk is full.
     :ivar attempts: keeps late attempts of writes from running twice.
+    :ivar user_check: keeps the writes of removed users out of the log.
     :ivar changes: changes the members, or the leader.
     :ivar roster: the members that were added or removed through etcd's API.
     :ivar accounts: what this node knows of etcd's users and roles.
@@ -179,6 +190,7 @@ class Gateway:
         self._write_deadline = TimeoutQueue(clock, write_timeout)
         self._snapshot_timeout = snapshot_timeout
         retrier = Retrier(clock, ELECTION_SECONDS, count_attempts=False)
+        self._retrier = retrier
         reads = Reads(server, store, clock, read_timeout, retrier)
         self.read = reads.read
         self.until_fresh = reads.until_fresh
@@ -194,10 +206,11 @@ class Gateway:
             self.limits.max_value_bytes,
         )
         self.attempts = Attempts(server, store, application)
+        self.user_check = UserCheck(server, store)
         server.admission.guard_commands(
             allowed_when_full=self.quota.fits_on_full_disk,
             check=self._check_command,
-            admit=self.attempts.admit,
+            admit=self._admit_command,
         )
         store.use_clock(clock.seconds)
         self._forwarding = forwarding = Forwarding(server, store, clock, retrier)
@@ -240,6 +253,12 @@ class Gateway:
     def _check_command(self, command: bytes) -> None:
         self.quota.check(command)
         self.gate.accept(command)
+
+    def _admit_command(
+        self, command: bytes, since: int | None, users_revision: int | None
+    ) -> Deferred[Applied] | None:
+        self.user_check.admit(command, users_revision)
+        return self.attempts.admit(command, since, users_revision)
 
     def prepare_to_hand_over(self) -> None:
         """Forward writes from now on, because clients still take this node to lead."""
@@ -297,6 +316,7 @@ class Gateway:
         command: Command,
         on_follower: OnFollower | None = None,
         since: int | None = None,
+        user: Writer | None = None,
     ) -> Deferred[Written]:
         """
         Replicate and apply a command in an entry of its own.
@@ -309,6 +329,8 @@ class Gateway:
         :param on_follower: ``None`` for the node's default.
         :param since: for the leader's check; see
             :mod:`hraftd.node.gateway.writes.attempts`.
+        :param user: the user who makes the write, if any; see
+            :mod:`hraftd.node.gateway.writes.user_check`.
         :return: fires with the outcome, whose result is a type from
             :mod:`hraftd.node.kv.results`.
         :raises CodecError: if the command cannot be encoded.
@@ -316,17 +338,20 @@ class Gateway:
         if refusal := availability.refusal(self._server, Need.CONSENSUS):
             return fail(refusal)
         if not isinstance(command, Timestamped) and needs_time(command):
-            assert not isinstance(command, RequireVersion | JournalEntry | SetAccounts)
+            assert not isinstance(
+                command, RequireVersion | JournalEntry | SetAccounts | SetUsers
+            )
             # The leader fills in the time.
             command = Timestamped(0, command)
         policy = on_follower or self._on_follower
+        users = () if user is None else (user,)
         if parts_of(command) > self._many_parts:
             done = Deferred.fromCoroutine(
-                self._propose_in_steps(command, policy, since)
+                self._propose_in_steps(command, policy, since, users)
             )
         else:
             encoded = encode_command(command)
-            done = self._propose(encoded, policy, since)
+            done = self._propose(encoded, policy, since, users)
         done.addCallbacks(self._written, self._refuse, errbackArgs=(policy,))
         return self._write_deadline.wait(done, self._timeout_refusal)
 
@@ -340,6 +365,7 @@ class Gateway:
         size: int,
         on_follower: OnFollower | None = None,
         since: int | None = None,
+        user: Writer | None = None,
     ) -> Pending[Written]:
         """
         Like :meth:`write`, but the entry may be shared with other clients' writes.
@@ -353,12 +379,12 @@ class Gateway:
         policy = on_follower or self._on_follower
         # Forwarding can delay a write, so it gets an index even if the client has none.
         if idempotency_key is None or (since is None and policy is not _FORWARD):
-            return self._submit(write, idempotency_key, size, policy, None)
+            return self._submit(write, idempotency_key, size, policy, None, user)
         if (renewed := self.attempts.renew(idempotency_key, since)) is not None:
-            return self._submit(write, idempotency_key, size, policy, renewed)
+            return self._submit(write, idempotency_key, size, policy, renewed, user)
         assert since is not None
         return Pending.run(
-            self._check_again(write, idempotency_key, size, policy, since)
+            self._check_again(write, idempotency_key, size, policy, since, user)
         )
 
     async def _check_again(
@@ -368,6 +394,7 @@ class Gateway:
         size: int,
         policy: OnFollower,
         since: int,
+        user: Writer | None,
     ) -> Written:
         """Refuse a write for its ``since``, unless this node has merely been behind."""
         self.check_write(policy)
@@ -375,7 +402,7 @@ class Gateway:
             await self.until_fresh(Consistency(ReadLevel.LINEARIZABLE))
         if (renewed := self.attempts.renew(idempotency_key, since)) is None:
             raise self.attempts.refusal(since)
-        pending = self._submit(write, idempotency_key, size, policy, renewed)
+        pending = self._submit(write, idempotency_key, size, policy, renewed, user)
         return await pending.as_deferred()
 
     def _submit(
@@ -385,26 +412,29 @@ class Gateway:
         size: int,
         policy: OnFollower,
         since: int | None,
+        user: Writer | None,
     ) -> Pending[Written]:
         """Add a write to a batch if possible, or else give it an entry of its own."""
         pending = None
         if not isinstance(write, DeletePrefix):
-            pending = self.batcher.add(write, idempotency_key, since, size, policy)
+            pending = self.batcher.add(
+                write, idempotency_key, since, size, policy, user
+            )
         if pending is None:
             command = (
                 write if idempotency_key is None else Idempotent(idempotency_key, write)
             )
-            return Pending.of(self.write(command, policy, since))
+            return Pending.of(self.write(command, policy, since, user))
         return pending
 
     def write_etcd(
-        self, command: EtcdCommand, on_follower: OnFollower
+        self, command: EtcdCommand, on_follower: OnFollower, user: Writer | None = None
     ) -> Pending[Written]:
         """Like :meth:`write`, but the entry is sent together with other clients'."""
         return (
-            self._shared_entries.add(command, on_follower)
-            or self.batcher.add_alone(command, on_follower)
-            or Pending.of(self.write(command, on_follower))
+            self._shared_entries.add(command, on_follower, user)
+            or self.batcher.add_alone(command, on_follower, user)
+            or Pending.of(self.write(command, on_follower, user=user))
         )
 
     def _timeout_refusal(self) -> Refusal:
@@ -414,10 +444,25 @@ class Gateway:
         )
 
     def _propose(
-        self, encoded: bytes, policy: OnFollower, since: int | None
+        self,
+        encoded: bytes,
+        policy: OnFollower,
+        since: int | None,
+        users: Sequence[Writer],
     ) -> Deferred[Written]:
         """Propose or forward a command; its outcome has the index for clients."""
+        attempt = partial(self._attempt, encoded, policy, since, users)
+        return self._retrier.call(attempt, UsersOutdated) if users else attempt()
+
+    def _attempt(
+        self,
+        encoded: bytes,
+        policy: OnFollower,
+        since: int | None,
+        users: Sequence[Writer],
+    ) -> Deferred[Written]:
         try:
+            revision = self.user_check.revision_for(users)
             # The leader checks this too; this saves the trip.
             self.gate.check(encoded)
         except Overloaded:
@@ -426,15 +471,17 @@ class Gateway:
             if not self._server.leads and self._awaits_new_leader(policy):
                 waited: Deferred[None] = deferLater(self._clock, RETRY_SECONDS)
                 return waited.addCallback(
-                    lambda _: self._propose(encoded, policy, since)
+                    lambda _: self._attempt(encoded, policy, since, users)
                 )
-            command = self._forwarding.propose(encoded, since)
+            command = self._forwarding.propose(encoded, since, revision)
         else:
             command = self._forwarding.at_leader(
-                lambda: self._forwarding.propose(encoded, since),
-                ClientRequest(encoded, since),
+                lambda: self._forwarding.propose(encoded, since, revision),
+                ClientRequest(encoded, since, revision),
                 self._write_timeout,
             )
+        if revision is not None:
+            command.addErrback(mark_outdated)
         weight = self.store.command_weight(encoded)
         return self._concurrency_limit.track(weight, len(encoded), command)
 
@@ -446,7 +493,11 @@ class Gateway:
         return staleness is not None and staleness < TRANSFER_SECONDS
 
     async def _propose_in_steps(
-        self, command: Command, policy: OnFollower, since: int | None
+        self,
+        command: Command,
+        policy: OnFollower,
+        since: int | None,
+        users: Sequence[Writer],
     ) -> Written:
         """Encode a large command, pausing to let other work run, then propose it."""
         steps = encode_in_steps(command, self.tuning.encoded_parts)
@@ -455,7 +506,7 @@ class Gateway:
         call_later = self._clock.callLater
         await pause(call_later)
         encoded = await run_in_steps(steps, call_later)
-        applied = await self._propose(encoded, policy, since)
+        applied = await self._propose(encoded, policy, since, users)
         # Yield again: the last step of applying was slow, and the response may be too.
         await pause(call_later)
         return applied
@@ -496,6 +547,8 @@ class Gateway:
                     status=307 if redirects else 421,
                     leader=leader,
                 )
+            case Overloaded(cause=Cause.USER_CHANGED):
+                return unavailable(ErrorCode.NOT_READY, str(error), error.cause)
             case TimeoutError():
                 return self._timeout_refusal()
             case NotLeader() | LeaderUnreachable():

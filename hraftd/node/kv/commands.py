@@ -26,6 +26,7 @@ from hraftd.node.kv.etcd.commands import EtcdCommand
 from hraftd.node.kv.etcd.requests import Int64  # noqa: TC001
 from hraftd.node.kv.records import Mark
 from hraftd.node.kv.ttl import MAX_MILLISECONDS
+from hraftd.node.kv.users import StoredUsers  # noqa: TC001
 
 #: The wire version of the first release, which every server speaks, and the first one
 #: whose servers can apply a :class:`Batch`
@@ -49,6 +50,9 @@ ETCD_BATCH_VERSION = 7
 
 #: The first wire version whose servers keep the marks of ephemeral keys.
 MARKS_VERSION = 8
+
+#: The first wire version whose servers keep a secure cluster's users in the state.
+USERS_VERSION = 8
 
 #: The newest wire version whose commands this code can apply.
 NEWEST_VERSION = max(RELEASES)
@@ -261,6 +265,12 @@ class SetAccounts(msgspec.Struct, frozen=True):
     accounts: Accounts
 
 
+class SetUsers(msgspec.Struct, frozen=True):
+    """Like :class:`SetAccounts`, for the users and roles of a secure cluster."""
+
+    users: StoredUsers
+
+
 Command = (
     Write
     | DeletePrefix
@@ -274,6 +284,7 @@ Command = (
     | RenewLeases
     | JournalEntry
     | SetAccounts
+    | SetUsers
 )
 
 _ENVELOPES = Idempotent, Timestamped

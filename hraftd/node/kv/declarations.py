@@ -33,6 +33,7 @@ from hraftd.node.kv.commands import (
     ETCD_VERSION,
     MARKS_VERSION,
     TTL_VERSION,
+    USERS_VERSION,
     BackupChunk,
     Batch,
     Delete,
@@ -47,6 +48,7 @@ from hraftd.node.kv.commands import (
     Set,
     SetAccounts,
     SetKeepingTTL,
+    SetUsers,
     Timestamped,
     Transaction,
 )
@@ -215,8 +217,9 @@ _ROWS: tuple[Declaration[Any], ...] = (
     Declaration(BackupChunk, 1, Clock.ALWAYS, WhenFull.MEASURE, letter="R"),
     Declaration(RequireVersion, 4, Clock.NEVER, WhenFull.ALLOW, letter="U"),
     Declaration(JournalEntry, 4, Clock.NEVER, WhenFull.MEASURE, letter="M"),
-    # The accounts have a limit of their own, and a revocation must always be possible.
+    # Both kinds of users have limits of their own, and a removal must always work.
     Declaration(SetAccounts, ACCOUNTS_VERSION, Clock.NEVER, WhenFull.ALLOW, letter="Z"),
+    Declaration(SetUsers, USERS_VERSION, Clock.NEVER, WhenFull.ALLOW, letter="J"),
     Declaration(
         RenewLeases, ETCD_BATCH_VERSION, Clock.ALWAYS, WhenFull.MEASURE, letter="H"
     ),

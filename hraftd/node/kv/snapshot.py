@@ -14,6 +14,7 @@ bits before the first kind and 32 bits elsewhere::
 Kind   Name                                Record
 =====  ==================================  =================================
 A      ``1``, the format of the accounts   see :mod:`hraftd.node.kv.accounts`
+U      ``1``, the format of the users      see :mod:`hraftd.node.kv.users`
 K      a key, in UTF-8                     see :mod:`hraftd.node.kv.records`
 T      a token, in the order of the log    see :mod:`hraftd.node.kv.idempotency`
 D      a key that expires                  its deadline
@@ -29,8 +30,8 @@ keys to share a log index. A store keeps writing format 3, which every release c
 until it has applied a command of wire version 4 or later. Format 5 adds a 64-bit count
 of journal items, and is written only if there are any. Format 6 adds the 64-bit offset
 of :mod:`hraftd.node.kv.etcd.batches`, unless that is 0. Format 7 adds the 64-bit bump
-of an import that has not had a leader yet. Kind A needs wire version 6, and a mark in a
-key's record needs wire version 8.
+of an import that has not had a leader yet. Kind A needs wire version 6. Kind U, and a
+mark in a key's record, need wire version 8.
 
 A chunk whose kind is a lowercase letter is optional: since 0.8.0, a reader that does
 not know the kind skips it. None is written yet, because older releases would refuse it;
@@ -60,7 +61,7 @@ from attrs import define
 from hraftd.common.encoding.entries import CodecError
 from hraftd.common.tuning import DEFAULT_TUNING, Tuning
 from hraftd.node.kv.accounts import Accounts
-from hraftd.node.kv.commands import ACCOUNTS_VERSION, BATCH_VERSION
+from hraftd.node.kv.commands import ACCOUNTS_VERSION, BATCH_VERSION, USERS_VERSION
 from hraftd.node.kv.records import (
     INDEX_BYTES,
     encode_index,
@@ -69,6 +70,7 @@ from hraftd.node.kv.records import (
     rewritten,
 )
 from hraftd.node.kv.snapshot_header import encode_header, read_header
+from hraftd.node.kv.users import StoredUsers
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -78,6 +80,7 @@ if TYPE_CHECKING:
 
 #: The kinds of items.
 ACCOUNTS = b"A"
+USERS = b"U"
 KEYS = b"K"
 IDEMPOTENCY_KEYS = b"T"
 DEADLINES = b"D"
@@ -101,6 +104,7 @@ def encode_chunks(
     tuning: Tuning = DEFAULT_TUNING,
     journal: Iterable[tuple[str, bytes]] = (),
     accounts: Accounts | None = None,
+    users: StoredUsers | None = None,
 ) -> Iterator[bytes]:
     """
     Encode the state as one or more non-empty snapshot chunks.
@@ -115,6 +119,7 @@ def encode_chunks(
     beginning = encode_header(header)
     for kind, items in (
         (ACCOUNTS, [] if accounts is None else [("1", accounts.encode())]),
+        (USERS, [] if users is None else [("1", users.encode())]),
         (KEYS, records),
         (IDEMPOTENCY_KEYS, idempotency_keys),
         (DEADLINES, deadlines),
@@ -197,6 +202,14 @@ def accounts_in(first_chunk: bytes) -> Accounts | None:
         case [(b"1", data)] if header.version >= ACCOUNTS_VERSION:
             return Accounts.decode(data)
     raise CodecError("the snapshot's users and roles have an unknown format")
+
+
+def read_users(items: Iterable[tuple[bytes, bytes]]) -> StoredUsers:
+    """Return the users in the items of a chunk of kind U, or raise ``CodecError``."""
+    match [*items]:
+        case [(b"1", data)]:
+            return StoredUsers.decode(data)
+    raise CodecError("the snapshot's users have an unknown format")
 
 
 def without_token_key(first_chunk: bytes) -> bytes:
@@ -314,6 +327,8 @@ class SnapshotReader:
                 for name, part in items:
                     if self._load_backup is not None:
                         self._load_backup(name, part)
+            elif kind == USERS and header.version >= USERS_VERSION:
+                self.contents.users = read_users(items)
             elif kind == ACCOUNTS and position:
                 # They have been read along with the header.
                 pass

@@ -60,6 +60,7 @@ if TYPE_CHECKING:
     from hraftd.node.kv.history import History
     from hraftd.node.kv.records import Leaf, Mark
     from hraftd.node.kv.results import OperationResult, WriteResult
+    from hraftd.node.kv.users import StoredUsers
 
     #: A key, paired with its new record and its TTL in milliseconds (``None`` if it
     #: does not expire), or with ``None`` if the key is removed.
@@ -84,7 +85,7 @@ class _Remarked(bytes):
 
 class StoreState:
     """
-    The store's state: keys, TTLs, history, idempotency keys, journal and accounts.
+    The store's state: keys, TTLs, history, idempotency keys, journal and users.
 
     :ivar version: the minimum wire version that a server needs to apply all the
         commands that produced this state.
@@ -100,6 +101,7 @@ class StoreState:
         self.idempotency_keys = IdempotencyTable(tuning)
         self.journal = Journal()
         self.accounts: Accounts | None = None
+        self.users: StoredUsers | None = None
         self.history = history
         self.version = FIRST_VERSION
         self.batch_offset = self.bump = 0

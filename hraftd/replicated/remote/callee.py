@@ -30,6 +30,7 @@ if TYPE_CHECKING:
 
     from twisted.internet.interfaces import IReactorTime
 
+    from hraftd.node.gateway.writes.user_check import Writer
     from hraftd.node.node import Node
     from hraftd.replicated.classes import Invocation
     from hraftd.replicated.remote.json_calls import RemoteMethod
@@ -69,12 +70,17 @@ class MemberCallee:
         return self._gateway.applied_index
 
     def call(
-        self, name: str, body: bytes, key: str | None, since: int | None = None
+        self,
+        name: str,
+        body: bytes,
+        key: str | None,
+        since: int | None = None,
+        user: Writer | None = None,
     ) -> Pending[bytes]:
         if key is not None and self._service.suspensions.backlog_since() is not None:
             # The caller may have repeated this call elsewhere in the meantime.
-            return self.retry(name, body, key, None, since)
-        call = partial(self._call, name, body, key, since)
+            return self.retry(name, body, key, None, since, user)
+        call = partial(self._call, name, body, key, since, user)
         if since is not None and self._gateway.attempts.is_ahead(since):
             # Either this member is behind, or the index is from another cluster.
             self._check_served()
@@ -88,7 +94,12 @@ class MemberCallee:
         return await pending.as_deferred()
 
     def _call(
-        self, name: str, body: bytes, key: str | None, since: int | None
+        self,
+        name: str,
+        body: bytes,
+        key: str | None,
+        since: int | None,
+        user: Writer | None,
     ) -> Pending[bytes]:
         """Queue a call that has not run up to the index ``since``."""
         self._check_served()
@@ -117,7 +128,9 @@ class MemberCallee:
         renewed = attempts.renew(tag, since) if is_repeatable else since
         if renewed is None and since is not None:
             raise attempts.refusal(since)
-        self._service.call(invocation, finished, lambda: pending.is_done, tag, renewed)
+        self._service.call(
+            invocation, finished, lambda: pending.is_done, tag, renewed, user
+        )
         return pending
 
     def retry(
@@ -127,6 +140,7 @@ class MemberCallee:
         key: str,
         age: float | None,
         since: int | None = None,
+        user: Writer | None = None,
     ) -> Pending[bytes]:
         """
         Make a call that may have run already, unless its key may have been forgotten.
@@ -139,7 +153,7 @@ class MemberCallee:
             arrived = self._clock.seconds()
         began = arrived - (REPEATED_FOR if age is None else age)
         resume = partial(
-            self._resume, name, body, key, since, began, has_age=age is not None
+            self._resume, name, body, key, since, user, began, has_age=age is not None
         )
         return Pending.run(self._when_fresh(resume))
 
@@ -159,6 +173,7 @@ class MemberCallee:
         body: bytes,
         key: str,
         since: int | None,
+        user: Writer | None,
         began: float,
         *,
         has_age: bool,
@@ -172,7 +187,7 @@ class MemberCallee:
             age = self._clock.seconds() - began
             may_be_undone = has_age and since is None and age >= unbroken
             if remote_calls.remembers_since(began) and not may_be_undone:
-                return self._call(name, body, key, since)
+                return self._call(name, body, key, since, user)
             if not has_age:
                 # A caller that is still waiting just tries again.
                 raise unavailable(

@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
     from hraftd.common.overload.load_shedder import LoadShedder
+    from hraftd.node.gateway.writes.user_check import Writer
     from hraftd.replicated.classes import Invocation
 
 #: A batch may run this many times as long as it takes to commit. The member idles while
@@ -55,6 +56,8 @@ class Call:
     needs: frozenset[str]
     #: An index up to which this call has not run; ``None`` if nobody can repeat it.
     since: int | None
+    #: The user who has made a remote call, if any.
+    user: Writer | None = None
     is_finished: bool = False
 
     def finish(self, result: object, error: BaseException | None) -> None:

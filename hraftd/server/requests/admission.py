@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 #: is full.
 _SMALL_COMMAND_BYTES = 2048
 
-type _Admit = "Callable[[bytes, int | None], Deferred[Applied] | None]"
+type _Admit = "Callable[[bytes, int | None, int | None], Deferred[Applied] | None]"
 
 
 @define(eq=False)
@@ -45,7 +45,9 @@ class Admission:
     admit_command: _Admit = field(default=lambda *_: None)
     _stamp: Callable[[bytes], bytes | None] | None = None
 
-    def admit(self, command: bytes, since: int | None) -> Deferred[Applied] | None:
+    def admit(
+        self, command: bytes, since: int | None, users_revision: int | None
+    ) -> Deferred[Applied] | None:
         """Raise if a command is refused; return the outcome of an earlier attempt."""
         health = self._health
         self._core.check_leader()
@@ -71,7 +73,7 @@ class Admission:
                 Cause.DISK_FULL,
             )
         self.check_command(command)
-        return self.admit_command(command, since)
+        return self.admit_command(command, since, users_revision)
 
     def guard_commands(
         self,
@@ -86,8 +88,8 @@ class Admission:
         :param allowed_when_full: returns whether a command is accepted even when the
             disk is full.
         :param check: may refuse a command by raising :exc:`~hraftd.errors.Overloaded`.
-        :param admit: called with the command and its ``since``. It may refuse the
-            command too, or return the outcome of an earlier attempt.
+        :param admit: called with the command, its ``since`` and its ``users_revision``.
+            It may refuse the command too, or return the outcome of an earlier attempt.
         """
         self.allowed_when_full = allowed_when_full
         self.check_command = check

@@ -16,6 +16,7 @@ if TYPE_CHECKING:
 
 _KINDS = (
     snapshot.ACCOUNTS,
+    snapshot.USERS,
     snapshot.KEYS,
     snapshot.IDEMPOTENCY_KEYS,
     snapshot.DEADLINES,

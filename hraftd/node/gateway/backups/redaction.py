@@ -65,7 +65,10 @@ class Redaction:
         if kind == snapshot.KEYS and self._gone:
             self._gone -= {hash(record[INDEX_BYTES:]) for _, record in items}
             return chunk
-        if kind == snapshot.IDEMPOTENCY_KEYS and self._gone:
+        if kind == snapshot.USERS:
+            users = replace(snapshot.read_users(items), token_secret="")
+            kept = [(b"1", users.encode())]
+        elif kind == snapshot.IDEMPOTENCY_KEYS and self._gone:
             kept = [(name, self._redact_result(record)) for name, record in items]
         elif kind == snapshot.JOURNAL:
             kept = [

@@ -153,7 +153,9 @@ class Attempts:
 
     # On the leader.
 
-    def admit(self, command: bytes, since: int | None) -> Deferred[Applied] | None:
+    def admit(
+        self, command: bytes, since: int | None, users_revision: int | None = None
+    ) -> Deferred[Applied] | None:
         """See :meth:`hraftd.server.requests.admission.Admission.guard_commands`."""
         if (kind := kind_of(command)) is EtcdCommand:
             return None
@@ -174,7 +176,7 @@ class Attempts:
                 if kind is Batch:
                     # The sender then submits the writes one by one.
                     raise Overloaded("the batch contains a retry; try again")
-                return self._replay(command, keys[0], since)
+                return self._replay(command, keys[0], since, users_revision)
             if self._was_delayed(since):
                 raise Overloaded(DELAYED)
         self._recent.update(dict.fromkeys(keys, log_index))
@@ -200,13 +202,17 @@ class Attempts:
         is_unapplied = self._recent.get(key, 0) > self._server.last_applied
         return is_unapplied or self._store.idempotency_table.find(key) is not None
 
-    def _replay(self, command: bytes, key: str, since: int) -> Deferred[Applied]:
+    def _replay(
+        self, command: bytes, key: str, since: int, users_revision: int | None
+    ) -> Deferred[Applied]:
         """Answer a retry from the record, once the earlier attempt is applied."""
         server = self._server
         digest = digest_of(command[STAMP_BYTES:] if needs_stamp(command) else command)
         result = self._store.idempotency_table.replay(key, digest)
         if result is None:
-            return server.flush().addCallback(lambda _: server.propose(command, since))
+            return server.flush().addCallback(
+                lambda _: server.propose(command, since, users_revision)
+            )
         return succeed(Applied(server.last_applied, plain(result)))
 
     def _drop_old(self) -> None:

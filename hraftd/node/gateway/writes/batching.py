@@ -32,7 +32,7 @@ from hraftd.node.kv.commands import Set
 from hraftd.node.kv.declarations import keys_of
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Sequence
 
     from twisted.internet.defer import Deferred
     from twisted.internet.interfaces import IDelayedCall, IReactorTime
@@ -41,6 +41,7 @@ if TYPE_CHECKING:
     from hraftd.common.timeouts import TimeoutQueue
     from hraftd.node.gateway.pending import Pending
     from hraftd.node.gateway.writes.outcomes import Written
+    from hraftd.node.gateway.writes.user_check import Writer
     from hraftd.node.kv.commands import Write
     from hraftd.node.kv.etcd.commands import EtcdCommand
     from hraftd.server.raft_server import RaftServer
@@ -87,7 +88,7 @@ class WriteBatcher:
     deadline: TimeoutQueue
     #: Proposes an encoded command; with ``FORWARD``, forwards it if necessary. The
     #: outcome has the index that clients see.
-    send: Callable[[bytes, OnFollower, int | None], Deferred[Written]]
+    send: Callable[[bytes, OnFollower, int | None, Sequence[Writer]], Deferred[Written]]
     #: Converts an error into the refusal that a client sees.
     refusal: Callable[[Exception, OnFollower], Exception]
     #: See the ``batch_`` fields of :class:`~hraftd.common.tuning.Tuning`.
@@ -121,6 +122,7 @@ class WriteBatcher:
         since: int | None,
         size: int,
         on_follower: OnFollower,
+        user: Writer | None,
     ) -> Pending[Written] | None:
         """
         Add a write to a batch that will be sent soon.
@@ -153,7 +155,7 @@ class WriteBatcher:
                 return None
             batch = self.open_batch(WriteBatch(self, forwards))
             self._latest = [*self._latest, batch][-self._max_open :]
-        pending = PendingWrite(write, idempotency_key, since, on_follower, batch)
+        pending = PendingWrite(write, idempotency_key, since, on_follower, batch, user)
         batch.writes.append(pending)
         batch.size += size
         batch.keys += keys
@@ -165,7 +167,7 @@ class WriteBatcher:
         return pending
 
     def add_alone(
-        self, command: EtcdCommand, on_follower: OnFollower
+        self, command: EtcdCommand, on_follower: OnFollower, user: Writer | None
     ) -> Pending[Written] | None:
         """
         Queue a command that needs an entry of its own, to be sent with the batches.
@@ -178,7 +180,7 @@ class WriteBatcher:
         if not self.serves(forwards):
             return None
         batch = self.open_batch(WriteBatch(self, forwards, is_plain=False))
-        pending = PendingWrite(command, None, None, on_follower, batch)
+        pending = PendingWrite(command, None, None, on_follower, batch, user)
         batch.writes.append(pending)
         self.count_write(weight_of_etcd(command), 0)
         return pending

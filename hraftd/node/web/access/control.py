@@ -59,6 +59,9 @@ class AccessControl:
 
             self.file_users = FileUsers(security, server, clock, on_throttling)
             self._enforce(self.file_users)
+            gateway.user_check.look_up_with(
+                lambda credential: security.current.users.with_credential(credential)
+            )
 
     def adopt_etcd_users(self, *, uses_common_names: bool) -> Permissions:
         """

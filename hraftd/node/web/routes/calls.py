@@ -51,11 +51,13 @@ class CallAPI:
         age = _parameters(request.query, _CALL_PARAMETERS).age
         since = parse_since(request, key)
         if age is None:
-            pending = callee.call(unquote(segment), request.body, key, since)
+            pending = callee.call(unquote(segment), request.body, key, since, user)
         elif key is None:
             raise invalid("age requires an Idempotency-Key")
         else:
-            pending = callee.retry(unquote(segment), request.body, key, age, since)
+            pending = callee.retry(
+                unquote(segment), request.body, key, age, since, user
+            )
         return PendingResponse(pending, partial(_render_call, callee))
 
     @app.route("/query/<segment>", methods=["POST"])
