@@ -22,6 +22,7 @@ from hraftd.client.transport.connections import Connections, new_agent
 from hraftd.node.node import CannotStart, Node
 from hraftd.node.secure_agent import SecureAgent
 from hraftd.node.system import System
+from hraftd.peers.hello import WIRE_VERSION
 from hraftd.security.credentials import NodeSecurity
 from hraftd.simulator.whole.system.disk import SimulatedStorage
 from hraftd.simulator.whole.system.network import Network
@@ -60,6 +61,8 @@ class Host:
     join: Sequence[Host] = field(default=(), repr=False)
     #: Further options. They override the usual ones.
     options: Sequence[str] = ()
+    #: The newest wire version that the node speaks.
+    wire_version: int = field(default=WIRE_VERSION, kw_only=True)
     #: What the latest run has logged, including the reason why it exited.
     log: list[str] = field(factory=list, repr=False)
     reactor: SimulatedReactor | None = field(default=None, repr=False)
@@ -94,7 +97,11 @@ class Host:
         options = Options()
         options.parseOptions([*words, *self.options, str(self.data_dir)])
         reactor = self.reactor = self._hosts.new_reactor(self.ip)
-        system = System(rng=self._hosts.rng, new_storage=self._new_storage)
+        system = System(
+            rng=self._hosts.rng,
+            new_storage=self._new_storage,
+            wire_version=self.wire_version,
+        )
         node = Node(options.settings, reactor, self._exit, system)
         self._nodes.append(node)
         with reactor.program.running():

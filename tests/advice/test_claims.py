@@ -4,7 +4,9 @@ import pytest
 from twisted.internet.defer import Deferred
 from twisted.internet.protocol import ClientFactory, Protocol
 
+from hraftd.common.releases import BASELINE_VERSION
 from hraftd.node.node import CLAIM_WAIT_SECONDS
+from hraftd.peers.hello import WIRE_VERSION
 from hraftd.peers.inbound import HELLO_SECONDS
 from hraftd.server.identity.other_clusters import CLAIM_SECONDS
 from tests.advice.old_copies import let_pass
@@ -31,6 +33,21 @@ def test_emptied_node_is_claimed_before_it_accepts_clients(hosts, one_way):
         listening = start_listening(a)
         hosts.until(lambda it=listening: it.called, "the wait ends")
         assert a.node.server.health.claim is not None, step
+
+
+def test_node_that_loses_its_data_in_an_upgrade_is_claimed_by_older_peers(hosts):
+    a = hosts.new("a")
+    b = hosts.new("b", a)
+    a.wire_version = b.wire_version = BASELINE_VERSION
+    hosts.until_members(a.start(), b.start())
+    a.empty().wire_version = WIRE_VERSION
+    # The peer backs off, so the node has raised its wire version when they meet.
+    let_pass(hosts, 3)
+    listening = start_listening(a)
+    hosts.until(lambda: listening.called, "the wait ends")
+    assert a.node.gateway.store.version == WIRE_VERSION
+    assert a.node.server.health.claim is not None
+    b.logs("belongs to cluster")
 
 
 @pytest.mark.parametrize("has_caller", [False, True])
