@@ -80,6 +80,10 @@ class _Runner:
         self._fallback: _Values | None = None
         #: Values with which it did not pass. They are not tried twice in a row.
         self._rejected: _Values | None = None
+        #: Whether the program has yet to be ready for the first time.
+        self._is_booting = True
+        #: Whether the rejected values get another try once the program is ready.
+        self._owes_retry = False
 
     async def run(self) -> int:
         options = self._options
@@ -106,18 +110,20 @@ class _Runner:
             values = self._values_of(state)
         except UnusableKeys as error:
             raise CommandError(NOT_RUN, str(error)) from error
+        old = None
         if self._options.restart and self._settings.cached is not None:
             with suppress(UnusableKeys):
-                cached = self._values_of(self._settings.cached)
-                self._fallback = None if cached == values else cached
+                old = self._values_of(self._settings.cached)
         try:
             await self._validate(values)
         except CheckFailed as error:
-            if self._fallback is None:
+            # The program may have been upgraded since it accepted the old values.
+            if old is None or old == values or not await self._is_valid(old):
                 raise CommandError(NOT_RUN, str(error)) from error
             self._say(f"{error}; starting with the old values from the cache")
             self._settings.retry_later()
-            values, self._fallback = self._fallback, None
+            return old
+        self._fallback = None if old == values else old
         return values
 
     def _values_of(self, state: State) -> _Values:
@@ -141,6 +147,13 @@ class _Runner:
                 await self._validator.run(values.environment)
             except CheckFailed as error:
                 raise CheckFailed(f"the validation failed: {error}") from error
+
+    async def _is_valid(self, values: _Values) -> bool:
+        try:
+            await self._validate(values)
+        except CheckFailed:
+            return False
+        return True
 
     def _start(self, values: _Values) -> None:
         self._values = values
@@ -167,22 +180,25 @@ class _Runner:
 
     async def _confirm_or_roll_back(self) -> None:
         """Wait until the program is ready, or else go back to the old values."""
+        if self._readiness is None:
+            # Without a check, an exit says nothing against the values.
+            return self._confirm()
         fallback, self._fallback = self._fallback, None
+        seconds = self._options.ready_timeout
         try:
             await self._program.during(self._program.started())
-            if self._readiness is not None:
-                seconds = self._options.ready_timeout
-                waiting = self._readiness.wait(self._values.environment, seconds)
-                await self._program.during(waiting)
+            waiting = self._readiness.wait(self._values.environment, seconds)
+            await self._program.during(waiting)
         except CheckFailed as error:
             problem = f"the command is not ready after {seconds:g} s: {error}"
+            # At boot, the cause may well be a service that is still starting.
+            self._owes_retry = self._is_booting
         except Ended:
             if fallback is None or self._options.signals.ending is not None:
                 raise
             problem = "the command exited before it was ready"
         else:
-            self._is_ready = True
-            return self._settings.save(self._values.state)
+            return self._confirm()
         if fallback is None:
             has_lock = self._lock is not None and self._lock.locked()
             holding = ", and holding the lock until it is" if has_lock else ""
@@ -192,6 +208,15 @@ class _Runner:
         await self._stop()
         self._start(fallback)
         await self._confirm_or_roll_back()
+
+    def _confirm(self) -> None:
+        self._is_ready = True
+        self._is_booting = False
+        self._settings.save(self._values.state)
+        if self._owes_retry:
+            self._owes_retry = False
+            self._rejected = None
+            self._settings.changes.record()
 
     async def _next_values(self) -> _Values | None:
         """Return values to restart with now, or say why new ones cannot be used."""

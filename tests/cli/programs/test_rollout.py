@@ -5,6 +5,7 @@ import sys
 from shlex import quote
 
 import pytest
+from twisted.internet.defer import succeed
 
 from hraftd.cli.exit_codes import NOT_RUN, USAGE
 from hraftd.cli.programs import checks
@@ -110,15 +111,62 @@ def test_validation_that_hangs_is_stopped_and_repeated(world, forced):
 
 
 def test_first_start_with_an_invalid_value_needs_old_ones(world, cache):
-    world.begin(f"run --env app {cache}")
-    world.end_program()
-    assert world.shell.ended(world.running.pop()).status == 0
+    fill_cache(world, cache)
     world.type("set app/x invalid")
     for line in (f"{RUN} {VALIDATE}", f"run --env app {VALIDATE} {cache}"):
         assert world.shell.run(f"{line} -- program").status == NOT_RUN
     world.begin(f"{RUN} {VALIDATE} {cache}")
     assert values(world) == ["1"]
     assert "starting with the old values" in world.errors
+
+
+def fill_cache(world, cache):
+    world.begin(f"run --env app {cache}")
+    world.end_program()
+    assert world.shell.ended(world.running.pop()).status == 0
+
+
+def test_first_start_validates_the_old_values_too(world, cache, forced):
+    fill_cache(world, cache)
+    world.type("set app/x 2")
+    forced["validate"] = 1
+    assert world.shell.run(f"{RUN} {VALIDATE} {cache} -- program").status == NOT_RUN
+    assert not alive(world)
+
+
+def test_command_without_a_readiness_check_is_not_repeated(world, cache, monkeypatch):
+    fill_cache(world, cache)
+    world.type("set app/x 2")
+
+    def exit_at_once(program, _, environment):
+        program.environment = environment
+        return succeed(Outcome(0))
+
+    monkeypatch.setattr(FakeProgram, "start", exit_at_once)
+    assert world.shell.run(f"{RUN} {cache} -- program").status == 0
+    assert [it.environment["X"] for it in world.programs] == ["1", "2"]
+
+
+@pytest.mark.parametrize(("value", "final"), [("2", "2"), ("unready", "1")])
+def test_slow_boot_gives_the_new_values_a_second_try(
+    world, cache, forced, value, final
+):
+    fill_cache(world, cache)
+    world.type(f"set app/x {value}")
+    forced["ready"] = 1
+    world.begin(f"{ROLLING} {cache}")
+    world.settle(20)
+    finish_stopping(world)
+    assert values(world) == ["1"]
+    forced.clear()
+    world.settle(3)
+    finish_stopping(world)
+    assert values(world) == [value]
+    world.settle(21)
+    if final != value:
+        finish_stopping(world)
+        world.settle(21)
+    assert (values(world), stopping(world)) == ([final], [])
 
 
 @pytest.mark.parametrize("crashes", [False, True])
