@@ -7,11 +7,13 @@ number 2. Release 2.0.0 wrote format 1, with a file for each prefix.
 
 from __future__ import annotations
 
+import re
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
 import msgspec
 
+from hraftd.client.locking.removal import LIMIT_VALUE_PREFIX
 from hraftd.client.log import logger
 from hraftd.client.mirroring.files import (
     FORMAT_NAME,
@@ -24,6 +26,11 @@ from hraftd.client.mirroring.files import (
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
     from pathlib import Path
+
+#: Format 1 includes the keys of locks, without a mark. 2.0.0 left out those that had a
+#: holder's value or a queue's name when it read the file.
+_HOLDER = re.compile(r"[0-9a-f]{32} (process [0-9]+ on .*)?")
+_QUEUE = re.compile(r"/waiting(/[0-9a-f]{8})?(/[0-9a-f]{16}-[0-9a-f]+|~)\Z")
 
 
 class _Contents(msgspec.Struct, frozen=True):
@@ -39,6 +46,11 @@ class _Contents(msgspec.Struct, frozen=True):
 def under(prefix: str, keys: Mapping[str, str]) -> dict[str, str]:
     """Return the keys that begin with a prefix."""
     return {key: value for key, value in keys.items() if key.startswith(prefix)}
+
+
+def _is_lock_in_format_1(key: str, value: str) -> bool:
+    is_limit = value.startswith(LIMIT_VALUE_PREFIX)
+    return is_limit or bool(_HOLDER.fullmatch(value) or _QUEUE.search(key))
 
 
 class SettingsFile(CacheFiles):
@@ -87,7 +99,11 @@ class SettingsFile(CacheFiles):
             if (found := next(files.usable(problems, foreign), None)) is None:
                 return
             _, cluster, layer = found
-            keys |= layer
+            keys |= {
+                key: value
+                for key, value in layer.items()
+                if not _is_lock_in_format_1(key, value)
+            }
         yield self.path, cluster, keys
 
     def save(self, keys: dict[str, str], cluster: str | None, index: int) -> None:

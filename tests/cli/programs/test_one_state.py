@@ -93,6 +93,20 @@ def test_cache_of_2_0_0_opens_and_is_then_replaced(world):
         assert variables(world, BOTH) == (expected, expected)
 
 
+def test_locks_in_a_cache_of_2_0_0_are_not_settings():
+    holder = "e5d2972bf36d4f2665994bb4cb5a408b"
+    settings = {"db/host": "a", "db/digest": f"{holder}  dump.sql", "db/waiting": "1"}
+    locks = {
+        "db/job": f"{holder} process 17528 on vm",
+        "db/job/waiting/000000000000009a-20bbb57673bcd2dd90": "process 17536 on vm",
+        "db/job/waiting~": "",
+        "db/slots": "hraftd semaphore 2",
+    }
+    CacheFiles(CACHE, "db/", ADDRESSES).save(settings | locks, "c", 1)
+    [(_, _, keys)] = settings_file("db/").usable({}, {})
+    assert keys == settings
+
+
 @pytest.mark.parametrize("is_lost", [False, True])
 def test_long_listing_is_awaited_while_the_cluster_answers(world, monkeypatch, is_lost):
     world.type("set db/host old", "set login/password old")
