@@ -19,6 +19,12 @@ from hraftd.common.parsing import parse_duration, parse_whole_number
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+#: A part of a command that is quoted or escaped.
+_QUOTED = re.compile(r"""\\.|'[^']*'|"(?:\\.|[^"\\])*\"""", re.DOTALL)
+
+#: A shell's operator at the edge of a word, such as ``&&``, ``>log`` or ``done;``.
+_OPERATOR = re.compile(r"(?<!\S)\d?[|&;<>]+|&&|\|\||;(?!\S)")
+
 
 def _read[T](parse: Callable[[str], T], text: str) -> T:
     """Call ``parse``, and convert its ``ValueError`` to an argparse error."""
@@ -84,10 +90,16 @@ def path(text: str) -> Path:
 
 
 def command_words(text: str) -> list[str]:
-    """Split a command as a POSIX shell does."""
+    """Split a command as a POSIX shell does, unless it would need a shell to run."""
     words = _read(shlex.split, text)
     if not words or not words[0]:
         raise ArgumentTypeError("the command must not be empty")
+    # In ``a && b``, the first check could ignore its arguments, and pass alone.
+    if operator := _OPERATOR.search(_QUOTED.sub("x", text)):
+        raise ArgumentTypeError(
+            f"the command runs without a shell, so {operator[0]} has no effect; wrap "
+            "the command in sh -c '...', or quote that argument"
+        )
     return words
 
 

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import shlex
 import sys
+from argparse import ArgumentTypeError
 
 import pytest
 
+from hraftd.cli.arguments.option_values import command_words
 from hraftd.cli.arguments.parsing import read_options
 from hraftd.cli.client.shell import _Shell
 from hraftd.cli.exit_codes import USAGE, CommandError
@@ -76,3 +78,26 @@ def test_other_commands_do_not_import_the_supervisor() -> None:
     modules = run_line([sys.executable, "-c", code]).stdout.split()
     assert "hraftd.cli.client.keys" in modules
     assert "hraftd.cli.programs" not in modules
+
+
+@pytest.mark.parametrize(
+    "line", ["a && b", "a&&b", "a || b", "a | b", "a; b", "a >log", "a 2>&1", "a < b"]
+)
+def test_check_that_needs_a_shell_is_refused(line: str) -> None:
+    with pytest.raises(ArgumentTypeError, match="sh -c"):
+        command_words(line)
+    assert command_words(f"sh -c '{line}'") == ["sh", "-c", line]
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "curl -f localhost/up?a=1&b=2",
+        "grep -E up|ready status",
+        r"find . -exec check {} \;",
+        "nginx -t -g 'daemon off;'",
+        r'check --rule="a \" && b"',
+    ],
+)
+def test_operator_inside_an_argument_is_accepted(line: str) -> None:
+    assert command_words(line) == shlex.split(line)
