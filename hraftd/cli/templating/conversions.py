@@ -9,7 +9,7 @@ from typing import Any
 from jinja2 import Undefined
 
 from hraftd.cli.config_files.tree import Scalar
-from hraftd.cli.templating.keys import is_none
+from hraftd.cli.templating.keys import Keys, is_none
 from hraftd.cli.templating.printing import as_text
 from hraftd.cli.templating.values import Value, describe, meaning_of
 
@@ -101,6 +101,7 @@ def to_json(value: object, indent: int | None = None, sort_keys: bool = False) -
     """Return JSON whose strings and numbers mean the same in TOML and YAML."""
     if isinstance(value, Value) and value.is_collection:
         value.refuse_guess()
+    _check_sections(value)
     text = json.dumps(
         value,
         ensure_ascii=False,
@@ -113,6 +114,25 @@ def to_json(value: object, indent: int | None = None, sort_keys: bool = False) -
     return _UNSAFE.sub(lambda it: f"\\u{ord(it[0]):04x}", text)
 
 
+def _check_sections(node: object) -> None:
+    """Refuse a section whose ``false`` or ``80`` would silently become a string."""
+    if not isinstance(node, dict | list | tuple):
+        return
+    is_section = isinstance(node, Keys) and node.is_section
+    for member in node.values() if isinstance(node, dict) else node:
+        is_doubtful = isinstance(member, Value) and not isinstance(member.meaning, str)
+        if is_section and is_doubtful:
+            raise ValueError(
+                f"{describe(member)} may or may not be meant as text; write its "
+                "section key by key, with | int, | bool, | from_json or | string"
+            )
+        _check_sections(member)
+
+
 def _as_list(items: Any) -> object:
     """Convert the result of a filter such as ``map``. A missing key raises."""
-    return as_text(items) if isinstance(items, Undefined) else list(items)
+    if isinstance(items, Undefined):
+        return as_text(items)
+    members = list(items)
+    _check_sections(members)
+    return members

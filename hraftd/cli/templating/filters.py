@@ -149,7 +149,7 @@ def _compile(
 
 
 def _regex_replace(
-    text: str, pattern: str, replacement: str = "", count: int = 0, **flags: bool
+    text: str, pattern: str, replacement: str = "", *, count: int = 0, **flags: bool
 ) -> str:
     return _compile(pattern, **flags).sub(as_text(replacement), text, count)
 

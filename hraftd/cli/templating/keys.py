@@ -63,6 +63,10 @@ class Keys(dict[str, object]):
         super().__init__(sorted(members.items()))
 
     @property
+    def is_section(self) -> bool:
+        return bool(self._path)
+
+    @property
     def _is_nested(self) -> bool:
         """Whether this is a section, and no deeper than an imported one can be."""
         return 0 < self._path.count("/") <= MAX_DEPTH

@@ -46,6 +46,7 @@ EXPRESSIONS = [
         "A | dictsort | length",
     ),
     *("keys.get('a', 7) == 7", "A | default(7, true) == 7"),
+    "A | tojson if A is mapping else 0",
 ]
 
 #: Uses of two values, which the store can tell apart only if both have the same type.

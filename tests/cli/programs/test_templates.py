@@ -29,6 +29,8 @@ KEYS = {
     "mode": "0755",
     "blank": "",
     "update": "weekly",
+    "owner/name": "x&y",
+    "owner/address/city": "Oslo",
     "servers": '[{"host": "a", "port": 80, "backup": "no", "items": 2}]',
     "db/user": "x&y",
     "db/pool/size": "5",
@@ -168,7 +170,8 @@ def test_only_an_absent_file_is_optional():
         # Sections.
         ('keys.db.pool.size ~ keys["db/pool"].size', "55"),
         ('keys.db | join(",") ~ ("db" in keys) ~ ("d" in keys)', "pool,userTrueFalse"),
-        ("keys.db | tojson", '{"pool": {"size": "5"}, "user": "x&y"}'),
+        ("keys.owner | tojson", '{"address": {"city": "Oslo"}, "name": "x&y"}'),
+        ("(keys | tojson | from_json).debug", "false"),
         ('keys["routes//api"]', "a"),
         # HTML is escaped only on request.
         ('"<" | tojson + keys.db.user', '"<"x&y'),
@@ -216,6 +219,9 @@ def test_expression(expression, expected):
         ("keys.servers[1:] | length", "| from_json"),
         ("keys.servers.host | default(1)", "| from_json"),
         ("keys.servers | tojson", "| from_json"),
+        ("keys.db | tojson", "key by key, with | int"),
+        ('{"a": [keys.db] | select} | to_nice_json', "key by key"),
+        ('keys.host | regex_replace("n", "", true)', "positional"),
         ("keys.blank is none", "null"),
         ("keys.host | from_json", "'host' is not valid JSON"),
         ("keys.host | b64decode", "'host' is not text in base64"),
