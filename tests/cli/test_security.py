@@ -178,7 +178,7 @@ def test_anonymous_user_gets_rights_but_no_password(directory: Path) -> None:
         (["a", "hunter2"], "invalid access right (not shown"),
         (["a", "app:hunter2"], "invalid access right (not shown"),
         (["a", "admin:hunter/2"], "invalid access right (not shown"),
-        (["a", "deny:prod/"], "invalid access right 'deny:prod/'"),
+        (["a", "list:prod/"], "invalid access right 'list:prod/'"),
         (["a", "read:prod/*/flags/"], "* is not a wildcard"),
         (["a", "read", "call:get_*"], "* is not a wildcard"),
         (["admin"], "admin"),

@@ -122,7 +122,7 @@ def test_user_can_have_two_passwords() -> None:
         (f"a:b {'0' * 64} read", "not a valid user name"),
         (f"admin {'0' * 64} read", "admin.password"),
         (f"anyone {'0' * 64} read", "SHA256"),
-        (f"app {'0' * 64} admin", "invalid access right"),
+        (f"app {'0' * 64} admin:x", "invalid access right"),
     ],
 )
 def test_invalid_line_is_reported_without_revealing_the_password_digest(

@@ -209,7 +209,7 @@ def test_denial_message_explains_the_login_failure_or_names_the_user_and_key(
         (
             "POST /snapshot",
             "",
-            "app is not allowed to do this; it requires the admin user",
+            "app is not allowed to do this; it requires the right admin",
         ),
     ):
         answer = nodes.ask(line, "app", body)

@@ -244,7 +244,7 @@ class KeyService:
                 raise future_revision()
             if fields.revision < 0 or (stored and fields.revision <= backend.compacted):
                 raise revision_compacted()
-            if user is not None and not user.may_write(KEYS):
+            if user is not None and not user.may_write_all(KEYS):
                 break
             request.only_reads = False
             request.record_target(KeysAndRanges([COMPACTED], []))

@@ -47,7 +47,7 @@ def require_leases(user: User | None, *, is_write: bool) -> None:
 
 def require_everything(user: User | None) -> None:
     """Check that a user may read all that the cluster stores, as for a backup."""
-    if user is not None and not user.may_read(""):
+    if user is not None and not user.may_read_all(""):
         raise _denied(user)
 
 

@@ -149,21 +149,14 @@ class Permissions:
                 prefix = ""
                 if first != b"backup":
                     prefix = query(request, LISTS).get("prefix", "")
-                if not user.may_read(prefix):
-                    which = (
-                        f" with the prefix {quote_briefly(prefix)}" if prefix else ""
-                    )
-                    raise _refusal(
-                        request, user, f"is not allowed to read all keys{which}"
-                    )
+                if not user.may_read_all(prefix):
+                    raise _prefix_refusal(request, user, "read", prefix)
             case b"DELETE", b"key":
                 parameters = query(request, (*ELSEWHERE, "prefix"))
                 prefix = deleted_prefix(parameters, self._limits)
                 request.record_target(DeletePrefix(prefix))
-                if not _may_write(user, prefix):
-                    quoted = quote_briefly(prefix)
-                    what = f"is not allowed to write all keys with the prefix {quoted}"
-                    raise _refusal(request, user, what)
+                if not _may_delete_all(user, prefix):
+                    raise _prefix_refusal(request, user, "write", prefix)
             case b"POST", b"key":
                 if not user.rights.own_api.write:
                     raise _refusal(request, user, "is not allowed to write any keys")
@@ -184,7 +177,7 @@ class Permissions:
                     raise _refusal(
                         request,
                         user,
-                        "is not allowed to do this; it requires the admin user",
+                        "is not allowed to do this; it requires the right admin",
                     )
             case b"POST", bytes(path) if path.startswith(b"v3%2F"):
                 # hraftd.node.etcd_api checks the keys in the body.
@@ -255,12 +248,31 @@ def _check_write(request: AnyRequest, user: User, keys: Iterable[str]) -> None:
 
 
 def _may_write(user: User, key: str) -> bool:
-    """Return whether a user may write ``key``, which may also be a key prefix."""
     if key == MEMBERS:
         # This key decides who may join.
         return user.is_admin
     # The right to etcd leases lets a user hold leases, but not end other users'.
-    return user.may_write(key) and (not key.startswith(LEASES) or user.may_write(KEYS))
+    return user.may_write(key) and (
+        not key.startswith(LEASES) or user.may_write_all(KEYS)
+    )
+
+
+def _may_delete_all(user: User, prefix: str) -> bool:
+    return user.may_write_all(prefix) and _may_write(user, prefix)
+
+
+def _prefix_refusal(request: AnyRequest, user: User, verb: str, prefix: str) -> Refusal:
+    """Refuse to read or write a whole prefix, and name a denied prefix within it."""
+    what = f"is not allowed to {verb} all keys"
+    if prefix:
+        what += f" with the prefix {quote_briefly(prefix)}"
+    rights = user.rights.own_api
+    denied = rights.denied_under(prefix)
+    if denied and rights.covers_name(prefix, is_write=verb == "write"):
+        # Prefer a prefix that the administrator wrote to one that it implies.
+        first = min(denied, key=rights.deny.index)
+        what += f", because {quote_briefly(first)} is denied"
+    return _refusal(request, user, what)
 
 
 def _refusal(request: AnyRequest, user: User, what: str) -> Refusal:

@@ -55,7 +55,8 @@ def _announce_rights(request: Request) -> bytes:
         return b""
     rights = request.as_user.rights.own_api
     request.may_continue = lambda user: user.rights.own_api == rights
-    return _event({"kind": "rights", "read": rights.read, "write": rights.write})
+    prefixes = {"read": rights.read, "write": rights.write, "deny": rights.deny}
+    return _event({"kind": "rights", **prefixes})
 
 
 class EventStream(Watcher):

@@ -1,0 +1,171 @@
+"""Roles, ``deny`` and ``admin``, and the evaluation of rights against a judge."""
+
+from itertools import product
+from random import Random
+
+import pytest
+
+from hraftd.node.etcd_api.rights import allows
+from hraftd.node.kv.etcd.layout import KEYS, name_of
+from hraftd.node.kv.etcd.leases import _end_of
+from hraftd.security.errors import SecurityError
+from hraftd.security.roles import (
+    listed_roles,
+    members_of,
+    needs_roles,
+    with_role,
+    without_role,
+)
+from hraftd.security.tokens import Tokens
+from hraftd.security.users import Users, digest_in, user_line
+
+LAST = "\U0010ffff"
+OLD_KINDS = "read", "write"
+KINDS = *OLD_KINDS, "deny"
+
+
+def words(alphabet, longest):
+    return [
+        "".join(it) for n in range(longest + 1) for it in product(alphabet, repeat=n)
+    ]
+
+
+def judge(rights, key, is_write):
+    """Walk from the whole key to ever shorter prefixes, until a right decides."""
+    for length in reversed(range(len(key) + 1)):
+        kinds = {kind for kind, prefix in rights if prefix == key[:length]}
+        if "deny" in kinds:
+            return False
+        if "write" in kinds or ("read" in kinds and not is_write):
+            return True
+    return False
+
+
+def random_user(rng, kinds, prefixes):
+    """Return random rights, and a user who has them partly through roles."""
+    count = rng.randint(1, 6)
+    rights = [(rng.choice(kinds), rng.choice(prefixes)) for _ in range(count)]
+    rights = [it for it in rights if it != ("deny", "")]
+    owners = [[], [], []]
+    for kind, prefix in rights:
+        owner = rng.choice(owners) if "deny" in kinds else owners[0]
+        owner.append(f"{kind}:{prefix}" if prefix else kind)
+    text = ""
+    for number in 1, 2:
+        if owners[number]:
+            text = with_role(text, f"r{number}", owners[number])
+            owners[0].append(f"role:r{number}")
+    text = f"{user_line('u', 'x', owners[0])}\n{text}"
+    return rights, Users.parse(text, ()).find(b"Bearer x")
+
+
+@pytest.mark.parametrize("kinds", [OLD_KINDS, KINDS])
+def test_keys_and_prefixes_follow_the_judge(kinds):
+    rng = Random(1)
+    alphabet = f"ab{LAST}"
+    keys = words(alphabet, 4)
+    for _ in range(150):
+        rights, user = random_user(
+            rng, kinds, words(alphabet, 3)[: rng.choice((7, 40))]
+        )
+        for is_write in False, True:
+            may = user.may_write if is_write else user.may_read
+            may_all = user.may_write_all if is_write else user.may_read_all
+            refused = [key for key in keys if not judge(rights, key, is_write)]
+            assert [key for key in keys if not may(key)] == refused, rights
+            spoiled = {key[:length] for key in refused for length in range(5)}
+            assert {key for key in keys if not may_all(key)} == spoiled, rights
+
+
+@pytest.mark.parametrize("kinds", [OLD_KINDS, KINDS])
+def test_ranges_and_leases_of_etcd_follow_the_judge(kinds):
+    """As in 2.0.0, a single grant must also cover the whole range."""
+    rng = Random(2)
+    ends = [it.encode() for it in words("abc", 2)[1:]]
+    # The outer letters stand for all bytes before and after those of the rights.
+    keys = [it.encode("latin-1") for it in words("\0abc\xff", 3)[1:]]
+    prefixes = ["", "etcd/", *(KEYS + it for it in words("abc", 2))]
+    for _ in range(40):
+        rights, user = random_user(rng, kinds, prefixes)
+        for is_write in False, True:
+            allowed = {key for key in keys if judge(rights, name_of(key), is_write)}
+            scope = user.rights.scope(is_write=is_write)
+            assert allowed == {
+                key
+                for key in keys
+                if scope is None or any(_end_of(it, name_of(key)) for it in scope)
+            }
+            for first, end in product(ends, [*ends, b"\0"]):
+                inside = [k for k in keys if first <= k and (k < end or end == b"\0")]
+                if inside:
+                    low, high = name_of(min(inside)), name_of(max(inside))
+                    expected = allowed.issuperset(inside) and any(
+                        high.startswith(low[:n]) and judge(rights, low[:n], is_write)
+                        for n in range(len(low) + 1)
+                    )
+                    found = allows(user, first, end, is_write=is_write)
+                    assert found == expected, (rights, first, end)
+
+
+def test_operator_has_all_rights_but_is_no_source_of_tokens():
+    """The operator's digest is in backups, unlike that of ``admin.password``."""
+    text = with_role("", "ops", ["admin"]) + user_line("ops1", "x", ["role:ops"]) + "\n"
+    users = Users.parse(text, ["p" * 16])
+    operator = users.find(b"Bearer x")
+    assert operator.is_admin
+    assert operator.may_write_all("")
+    assert operator.may_call("anything")
+    assert users.admin_passwords == 1
+    digest = digest_in(b"Bearer x")
+    tokens = Tokens(lambda: users, lambda: "salt")
+    assert tokens.find(tokens.issue(digest)) == operator
+    without_secret = Tokens(lambda: Users.parse(text, ["q" * 16]), lambda: "salt")
+    assert tokens.find(without_secret.issue(digest)) is None
+
+
+DIGEST = "0" * 64
+
+
+@pytest.mark.parametrize(
+    ("text", "reason"),
+    [
+        (f"u {DIGEST} role:dev", "line 1 .* u has the unknown role dev"),
+        (f"u {DIGEST} role", "invalid access right"),
+        (f"u {DIGEST} deny", "invalid access right 'deny'"),
+        (f"u {DIGEST} deny:", "invalid access right"),
+        (f"u {DIGEST} admin:", "invalid access right"),
+        (f"u {DIGEST} admin123", "not shown"),
+        (f"role:dev deny:a\nu {DIGEST} admin role:dev", "u cannot have both"),
+        ("role:dev admin deny:a", "the role dev cannot have both"),
+        ("role:dev read\nrole:dev write", "line 2 .* defined twice"),
+        ("role:a read\nrole:b role:a", "cannot include another role"),
+        ("role: read", "not a valid role name"),
+        ("anyone - admin", "anyone cannot have"),
+        ("anyone - role:ops\nrole:ops admin", "anyone cannot have"),
+    ],
+)
+def test_invalid_rights_reject_the_whole_text(text, reason):
+    with pytest.raises(SecurityError, match=reason):
+        Users.parse(f"{text}\n", ())
+
+
+def test_roles_are_added_replaced_and_removed_in_place():
+    start = f"# a comment\nrole {DIGEST} read:role:x call:deny\n"
+    assert not needs_roles(start)
+    text = with_role(with_role(start, "a@b", ["read:ä b"]), "other", [])
+    assert listed_roles(text) == {"a@b": ("read:ä b",), "other": ()}
+    text = with_role(text, "a@b", ["write"])
+    assert text == f"{start}role:a@b write\nrole:other\n"
+    assert needs_roles(text)
+    assert without_role(without_role(text, "a@b"), "other") == start
+    with pytest.raises(SecurityError, match="unknown role c"):
+        without_role(text, "c")
+    text += user_line("u", "x", ["role:a@b"]) + "\n"
+    assert members_of(text, "a@b") == ["u"]
+    with pytest.raises(SecurityError, match="in use by u;"):
+        without_role(text, "a@b")
+
+
+@pytest.mark.parametrize("right", ["deny:a", "admin"])
+def test_deny_and_admin_are_new_too(right):
+    assert needs_roles(f"u {DIGEST} {right}\n")
