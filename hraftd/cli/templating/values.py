@@ -27,6 +27,9 @@ _WORDS = {
 
 _FILTERS = {bool: "bool", int: "int", float: "float"}
 
+#: A format specification that only aligns text in a column, such as ``>8``.
+_ALIGNMENT = re.compile(r"(.?[<>^])?([1-9][0-9]*)?s?")
+
 
 def meaning_of(text: str) -> Any:
     """Return what a text means without quotes in JSON, TOML or YAML, or the text."""
@@ -178,7 +181,8 @@ class Value(str):
 
     def __format__(self, specification: str) -> str:
         # For example, ``{:05}`` pads text on the right.
-        if specification and type(self.meaning) in (int, float):
+        is_number = type(self.meaning) in (int, float)
+        if is_number and not _ALIGNMENT.fullmatch(specification):
             self.refuse_guess()
         return format(str(self), specification)
 

@@ -156,6 +156,7 @@ def test_only_an_absent_file_is_optional():
         ('{"8080": "x"}[keys.port]', "x"),
         ('"%s:%s" % (keys.host, keys.port)', "db.internal:8080"),
         ('"%(user)s" % keys.db ~ "{0[user]}".format(keys.db)', "x&yx&y"),
+        ('"{0:>6}|{0:6}|".format(keys.port)', "  8080|8080  |"),
         ('"x" if false', ""),
         # Conversions.
         ('keys.debug | bool or keys.get("gone") | bool', "False"),
