@@ -217,6 +217,8 @@ def secure(tmp_path_factory: pytest.TempPathFactory) -> Path:
     run("secure", str(made))
     user = run("user", str(made), "app", "write:app/", "write:apt/a/").out.strip()
     made.with_name("app").write_text(user)
+    dev = run("user", str(made), "dev", "write:prod/", "deny:prod/db/secret").out
+    made.with_name("dev").write_text(dev.strip())
     return made
 
 
@@ -271,15 +273,43 @@ def test_ca_and_user_environment_variables_grant_only_that_users_access_rights(
     told = {"CA": secure / "ca.pem", "USER": secure.with_name("app").read_text()}
     assert ask("set", "app/1", "v", **told).status == DONE
     assert ask("get", "app/1", **told).out == "v\n"
-    for words in (["get", "x"], ["list"], ["remove", "node0"]):
+    for words in (["get", "x"], ["list", "x/"], ["remove", "node0"]):
         ran = ask(*words, **told)
         assert (ran.status, ran.out) == (FAILED, "")
         assert "app is not allowed to" in ran.err
         assert ran.err.endswith("ask the cluster's administrator")
     assert ask("list", "--secure", str(secure), **told).status == DONE
-    for words in (["history"], ["list"], ["delete", "--prefix"]):
+    for words in (["history"], ["delete", "--prefix"]):
         assert "write 'app/'" in ask(*words, "app", **told).err
         assert ask(*words, "app/", **told).status == DONE
+
+
+def test_only_list_leaves_out_denied_keys(
+    ask: Ask, secure: Path, tmp_path: Path
+) -> None:
+    told = {"CA": secure / "ca.pem", "USER": secure.with_name("dev").read_text()}
+    ask("set", "prod/db/secret", "s", SECURE=secure)
+    file = tmp_path / "a.json"
+    file.write_text(json.dumps({"prod/db": "1", "prod/z": "2"}))
+    assert "2 added" in ask("import", str(file), **told).out
+    assert "2 unchanged" in ask("import", str(file), **told).out
+    assert ask("list", "--keys", **told) == Ran(
+        DONE,
+        "prod/db\nprod/z\n",
+        "left out the keys that you may not read, outside 'prod/' and under "
+        "'prod/db/secret'\n",
+    )
+    assert ask("list", "prod/z", **told).err == ""
+    file.write_text('{"z": "2"}')
+    for words in (
+        ["export", "prod/"],
+        ["history", "prod/"],
+        ["delete", "--prefix", "prod/"],
+        ["import", str(file), "--prefix", "prod/", "--prune"],
+    ):
+        ran = ask(*words, **told)
+        assert (ran.status, ran.out) == (FAILED, "")
+        assert "'prod/db/secret' is denied" in ran.err
 
 
 def test_user_may_import_into_all_prefixes_that_they_may_write(

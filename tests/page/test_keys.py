@@ -295,7 +295,7 @@ def test_everything_of_a_user_goes_with_their_rights_or_their_session(
         page.get_by_label("Name").fill(name)
         page.get_by_label("Password").fill(password)
         press(page, "Sign in")
-        says(page, "You may read the keys that begin with hr/.", "#keys")
+        says(page, "the keys that you may not read, outside 'hr/'.", "#keys")
         assert prefix.input_value() == ""
         prefix.fill("hr/salary")
 
@@ -318,13 +318,15 @@ def test_everything_of_a_user_goes_with_their_rights_or_their_session(
     says(page, "You may only read this key.")
     assert page.locator("#editor button:visible").all_inner_texts() == ["Close"]
     assert page.get_by_role("button", name="New key").is_hidden()
-    hraftd("user", secure, "--set-rights", "bob", "read:other/")
+    hraftd(
+        "user", secure, "--set-rights", "bob", "read:other/", "read:hr/", "deny:hr/s"
+    )
     says(page, "Your access to the key that was open has ended.", "#keys")
-    says(page, "begin with other/", "#keys")
+    says(page, "begin with other/ and hr/", "#keys")
     # The refusal quotes the search text until the next listing has been refused too.
     says(page, "with the prefix 'hr/salary'", "#keys")
     prefix.fill("")
-    says(page, "not allowed to read all keys.", "#keys")
+    says(page, "not read, outside 'hr/', 'other/' and under 'hr/s'.", "#keys")
     assert has_no_trace()
 
     hraftd("user", secure, "--set-rights", "bob", "write:hr/")

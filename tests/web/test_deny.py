@@ -1,11 +1,16 @@
 """``deny`` holds on every route, and refuses whatever acts on a prefix as a whole."""
 
 import json
+from itertools import product
+from random import Random
+from urllib.parse import urlencode
 
 import pytest
 
+from hraftd.node.web.access.partial_listings import ReadablePart
 from tests.etcd_api import b64, kv
-from tests.web.secure import SecureNodes
+from tests.web import received
+from tests.web.secure import SecureNodes, request
 
 DEV = "write deny:prod/secrets/ read:prod/secrets/public/"
 ETCD_DEV = "write deny:etcd/key/s/"
@@ -63,6 +68,68 @@ def test_refusal_names_the_denied_prefix():
         "dev is not allowed to read all keys with the prefix 'prod/', because "
         "'prod/secrets/' is denied"
     )
+
+
+PARTIAL = "Hraftd-Partial: true"
+
+
+@pytest.mark.parametrize("line", ["GET /watch?prefix=prod/", "GET /backup"])
+def test_only_a_listing_can_be_partial(line):
+    assert SecureNodes(dev=DEV).ask(line, "dev", "", PARTIAL).code == 403
+
+
+def list_part(nodes, query):
+    """Return the response to a listing, which takes a step for each gap."""
+    connection, _ = nodes.connect()
+    connection.send(request(f"GET /key?{query}", "dev", "", PARTIAL))
+    connection.node.clock.pump([0.001] * 50)
+    [answer] = received(connection.transport.value())
+    connection.lose()
+    return answer
+
+
+def test_partial_listing_shows_the_keys_that_can_be_read_one_by_one():
+    rng = Random(1)
+    alphabet = "\0b\U0010ffff"
+    keys = sorted("".join(it) for n in (1, 2, 3) for it in product(alphabet, repeat=n))
+    nodes = SecureNodes()
+    nodes.ask("POST /key", "admin", json.dumps(dict.fromkeys(keys, "v")))
+    short = [key for key in keys if len(key) < 3]
+    for _ in range(40):
+        rights = [
+            f"{rng.choice(('read', 'deny'))}:{rng.choice(short)}" for _ in range(4)
+        ]
+        nodes.directory.change(dev=" ".join(rights + rng.choice(([], ["read"]))))
+        user = nodes.directory.current.users.find(b"Bearer dev_password")
+        prefix = rng.choice(("", "", *alphabet))
+        under = [key for key in keys if key.startswith(prefix)]
+        expected = [key for key in under if user.may_read(key)]
+        query = {"prefix": prefix, "limit": 5}
+        found = []
+        while True:
+            answer = list_part(nodes, urlencode(query))
+            assert answer.code == (200 if expected else 403)
+            page = answer.json
+            found += [item["key"] for item in page.get("keys", ())]
+            if not page.get("more"):
+                break
+            query |= {"after": found[-1], "at": page["index"]}
+        assert found == expected, rights
+        assert not expected or ("left_out" in page) == (expected != under)
+
+
+def test_partial_listing_jumps_over_what_it_leaves_out(monkeypatch):
+    nodes = SecureNodes(dev="read:b/ deny:b/s/")
+    hidden = [f"{start}{n}" for start in ("a/", "b/s/", "c/") for n in range(100)]
+    nodes.ask("POST /key", "admin", json.dumps(dict.fromkeys([*hidden, "b/t"], "v")))
+    examined = set()
+    skip = ReadablePart.skip
+    monkeypatch.setattr(
+        ReadablePart, "skip", lambda self, key: examined.add(key) or skip(self, key)
+    )
+    [item] = nodes.ask("GET /key", "dev", "", PARTIAL).json["keys"]
+    assert item["key"] == "b/t"
+    assert examined == {"a/0", "b/s/0", "b/t", "c/0"}
 
 
 def call(nodes, user, method, **fields):

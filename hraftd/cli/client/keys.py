@@ -207,11 +207,12 @@ def _print_index(index: int, options: Namespace, screen: Screen) -> None:
 
 
 async def list_keys(client: Client, options: Namespace, screen: Screen) -> int:
-    """Print the keys that start with the given prefix, fetching one page at a time."""
+    """Print the keys that start with a prefix and that the user may read."""
     after = options.after
     left = options.limit
     has_ttl = options.ttl
-    reader = client._page_reader(options.prefix, options.level)
+    left_out = None
+    reader = client._partial_reader(options.prefix, options.level)
     while True:
         page = await reader.read(after, left)
         if options.json:
@@ -230,7 +231,10 @@ async def list_keys(client: Client, options: Namespace, screen: Screen) -> int:
             _show_items(page.items, screen, has_head=has_head, has_ttl=has_ttl)
         if left is not None:
             left -= len(page.items)
+        left_out = page.left_out or left_out
         if not page.more or not page.items or left == 0:
+            if left_out:
+                screen.error(f"left out {left_out}")
             return DONE
         after = page.items[-1].key
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from bisect import bisect_right
 from itertools import groupby, takewhile
 from operator import itemgetter
@@ -10,15 +9,12 @@ from typing import TYPE_CHECKING
 
 from hraftd.client import NotAllowed
 from hraftd.node.kv.etcd.layout import LEASED, LEASES, KeyValue, is_key_name
+from hraftd.security.key_ranges import just_before
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from hraftd.client import Client, Item
-
-#: The neighbours of the surrogates, which cannot be encoded.
-_LAST_BEFORE_SURROGATES = "\ud7ff"
-_FIRST_AFTER_SURROGATES = "\ue000"
 
 
 def is_ephemeral(item: Item) -> bool:
@@ -42,8 +38,8 @@ async def read_keys(client: Client, keys: Iterable[str]) -> dict[str, Item]:
     """
     Fetch the given keys, from one state of the store if the user may list them at once.
 
-    Otherwise they are read in groups with longer prefixes. The import's conditions
-    detect a change between those reads.
+    Otherwise they are read in groups with longer prefixes, or one by one. The import's
+    conditions detect a change between those reads.
     """
     stored: dict[str, Item] = {}
     groups = [sorted(keys)]
@@ -53,11 +49,24 @@ async def read_keys(client: Client, keys: Iterable[str]) -> dict[str, Item]:
             stored |= await _read_together(client, group)
         except NotAllowed:
             length = len(_common_prefix(group))
-            if not group or length == len(group[0]):
+            if not group:
                 raise
+            if length == len(group[0]):
+                # A denied prefix may begin with this key.
+                stored |= await _read_alone(client, group.pop(0))
             branches = groupby(group, itemgetter(length))
             groups += [list(branch) for _, branch in branches]
     return stored
+
+
+async def _read_alone(client: Client, key: str) -> dict[str, Item]:
+    """Fetch a key with a listing, since only that shows whether it is ephemeral."""
+    page = await client._list_readable(key, limit=1, level="linearizable")
+    found = {item.key: item for item in page.items if item.key == key}
+    if not found:
+        # This raises an error if the key was left out.
+        await client.get(key, level="linearizable")
+    return found
 
 
 async def _read_together(client: Client, ordered: list[str]) -> dict[str, Item]:
@@ -73,7 +82,7 @@ async def _read_together(client: Client, ordered: list[str]) -> dict[str, Item]:
     position = 0
     last = ""
     while position < len(ordered):
-        after = max(last, _just_before(ordered[position])) or None
+        after = max(last, just_before(ordered[position])) or None
         page = await reader.read(after, len(ordered) - position)
         stored |= {item.key: item for item in page.items if item.key in wanted}
         if not page.more or not page.items:
@@ -81,14 +90,3 @@ async def _read_together(client: Client, ordered: list[str]) -> dict[str, Item]:
         last = page.items[-1].key
         position = bisect_right(ordered, last)
     return stored
-
-
-def _just_before(key: str) -> str:
-    """Return a text that sorts before a key, with hardly any key between them."""
-    stem = key[:-1]
-    last = key[-1]
-    if last == "\0":
-        return stem
-    is_gap = last == _FIRST_AFTER_SURROGATES
-    previous = _LAST_BEFORE_SURROGATES if is_gap else chr(ord(last) - 1)
-    return stem + previous + chr(sys.maxunicode)

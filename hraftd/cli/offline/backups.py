@@ -126,6 +126,8 @@ class BackupKeys:
     def _page_reader(self, prefix: str, level: object) -> BackupKeys:
         return self
 
+    _partial_reader = _page_reader
+
     async def read(self, after: str | None, limit: int | None = None) -> Page:
         """Return the page after a key."""
         items: list[Item] = []

@@ -35,6 +35,9 @@ if TYPE_CHECKING:
 #: Stands for the index at which a record that is still in the store was replaced.
 _NEVER = 1 << 64
 
+#: For a key that a page must leave out, returns the key after which to continue.
+type Skip = Callable[[str], str | None] | None
+
 
 class Listings:
     """Reads the later pages of listings."""
@@ -50,7 +53,7 @@ class Listings:
         self._update: Generator[None] | None = None
 
     def page(
-        self, index: int, prefix: str, after: str, limit: int
+        self, index: int, prefix: str, after: str, limit: int, skip: Skip = None
     ) -> Generator[None, None, tuple[Listing, list[float | None]]]:
         """
         Read a page as ``KeyValueStore.page`` did at an index that has been applied.
@@ -67,7 +70,8 @@ class Listings:
         position: str | None = after
         while position is not None:
             yield from self._catch_up(index, epoch)
-            position = self._find(self._pin(index, prefix, position), found, limit + 1)
+            pin = self._pin(index, prefix, position)
+            position = self._find(pin, found, limit + 1, skip)
             ttls += self._ttls(found[len(ttls) :])
             if position is not None:
                 yield
@@ -151,7 +155,9 @@ class Listings:
         if len(pins) > self._store.tuning.pinned_listings:
             del pins[0]
 
-    def _find(self, pin: Pin, found: list[Version], count: int) -> str | None:
+    def _find(
+        self, pin: Pin, found: list[Version], count: int, skip: Skip
+    ) -> str | None:
         """
         Add the remaining keys to ``found``, until it has ``count`` of them.
 
@@ -165,6 +171,8 @@ class Listings:
         by_key = groupby(merge(current, *self._earlier.versions(pin)), lambda it: it[0])
         key: str
         for examined, (key, versions) in enumerate(by_key, 1):
+            if skip is not None and (position := skip(key)) is not None:
+                return position
             # Of a key's versions, the oldest comes first.
             version = next((it for it in versions if it[1] > pin.index), None)
             if version is not None and index_in(version[2]) <= pin.index:

@@ -1,4 +1,8 @@
-"""``GET /key?at=INDEX``: a page of the keys as they were at that index."""
+"""
+``GET /key?at=INDEX``: a page of the keys as they were at that index.
+
+The first page of a partial listing is served here too, since it can take several steps.
+"""
 
 from __future__ import annotations
 
@@ -12,6 +16,7 @@ from hraftd.common.steps import run_in_steps
 from hraftd.node.gateway.reads import Consistency
 from hraftd.node.kv.listings import Listings
 from hraftd.node.kv.undo import Forgotten
+from hraftd.node.web.access.partial_listings import ReadablePart, accepts_part
 from hraftd.node.web.fresh_reads import wait_until_fresh
 from hraftd.node.web.key_responses import keys_listed
 from hraftd.server.requests.error_codes import ErrorCode
@@ -51,11 +56,9 @@ class EarlierPages:
     ) -> bytes:
         """Respond with a page once this node has reached its index, or refuse it."""
         gateway = self._gateway
-        index = page.at
-        assert index is not None
         if not freshness.is_fresh():
             await wait_until_fresh(request, freshness).as_deferred()
-        if index > gateway.applied_index:
+        if page.at is not None and page.at > gateway.applied_index:
             # This node is behind, or the index belongs to another cluster.
             await gateway.until_fresh(Consistency(ReadLevel.LINEARIZABLE))
 
@@ -64,15 +67,23 @@ class EarlierPages:
 
         async def read(*, has_room: bool) -> bytes:
             cluster = self._server.cluster_id
+            index = gateway.applied_index if page.at is None else page.at
             if index > gateway.applied_index or page.cluster not in (None, cluster):
                 raise Refusal(ErrorCode.UNKNOWN_INDEX, _UNKNOWN_INDEX)
             after = page.after or ""
-            steps = self._listings.page(index, page.prefix, after, page.limit)
+            skip = left_out = None
+            if request.as_user is not None and accepts_part(request):
+                part = ReadablePart(request.as_user.rights.own_api, page.prefix)
+                if left_out := part.left_out():
+                    skip = part.skip
+            steps = self._listings.page(index, page.prefix, after, page.limit, skip)
             try:
                 listing, ttls = await run_in_steps(steps, self._clock.callLater)
             except Forgotten:
                 raise Refusal(ErrorCode.COMPACTED, _FORGOTTEN) from None
-            render = partial(keys_listed, request, index, listing, ttls, cluster)
+            render = partial(
+                keys_listed, request, index, listing, ttls, cluster, left_out
+            )
             if has_room or not budget.is_full:
                 return render()
             # Other pages have waited for the same steps, and have filled the budget.

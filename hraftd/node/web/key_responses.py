@@ -102,12 +102,14 @@ def keys_listed(
     listing: Listing,
     ttls: list[float | None] | None,
     cluster: str | None,
+    left_out: str | None = None,
 ) -> bytes:
     """
     Respond with a page of keys and the index at which it was read.
 
     :param ttls: each key's remaining TTL in seconds; ``None`` if no key has a TTL.
     :param cluster: the cluster's id, which the request for the next page needs.
+    :param left_out: describes the keys that a partial listing does not show.
     """
     keys = [
         _Item(key, record[INDEX_BYTES:].decode(), int.from_bytes(record[:INDEX_BYTES]))
@@ -122,6 +124,8 @@ def keys_listed(
         for item, ttl in zip(keys, ttls, strict=True):
             item.ttl = ttl
     page = {"index": index, "keys": keys, "more": listing.more}
+    if left_out:
+        page["left_out"] = left_out
     return answer(reply, 200, page | {"cluster": cluster} if listing.more else page)
 
 

@@ -82,7 +82,7 @@ _METHODS = b"GET, HEAD, PUT, PATCH, POST, DELETE"
 _HEADERS = (
     b"Authorization, Content-Type, If-Match, If-None-Match, Idempotency-Key, "
     b"Last-Event-ID, Hraftd-Cluster, Hraftd-Heartbeat, Hraftd-Since, "
-    b"Hraftd-If-Cluster, Hraftd-Ephemeral"
+    b"Hraftd-If-Cluster, Hraftd-Ephemeral, Hraftd-Partial"
 )
 _READABLE = (
     b"ETag, Location, Retry-After, Hraftd-Cluster, Hraftd-Heartbeat, Hraftd-TTL, "

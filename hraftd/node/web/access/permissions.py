@@ -31,6 +31,7 @@ from hraftd.node.web.access.authentication import (
     certificate_in,
     unauthorized,
 )
+from hraftd.node.web.access.partial_listings import ReadablePart, accepts_part
 from hraftd.node.web.parsing.target import (
     ELSEWHERE,
     LISTS,
@@ -149,7 +150,11 @@ class Permissions:
                 prefix = ""
                 if first != b"backup":
                     prefix = query(request, LISTS).get("prefix", "")
-                if not user.may_read_all(prefix):
+                if first == b"key" and accepts_part(request):
+                    is_allowed = not ReadablePart(user.rights.own_api, prefix).is_empty
+                else:
+                    is_allowed = user.may_read_all(prefix)
+                if not is_allowed:
                     raise _prefix_refusal(request, user, "read", prefix)
             case b"DELETE", b"key":
                 parameters = query(request, (*ELSEWHERE, "prefix"))

@@ -20,6 +20,7 @@ import msgspec
 
 from hraftd.node.web.access.cluster_check import IF_CLUSTER
 from hraftd.node.web.access.origin_checks import ORIGIN_HEADERS, is_from_page
+from hraftd.node.web.access.partial_listings import PARTIAL
 from hraftd.node.web.parsing.headers import EPHEMERAL
 
 if TYPE_CHECKING:
@@ -68,6 +69,7 @@ _STABLE = {
     **dict.fromkeys((*ORIGIN_HEADERS, b"Authorization"), _ANY),
     IF_CLUSTER: _ANY,
     EPHEMERAL: _ANY,
+    PARTIAL: _ANY,
     b"Host": re.compile(rb"(?:[\w.-]+|\[[0-9A-Fa-f:.]+\])(?::[0-9]+)?"),
     b"Connection": re.compile(rb"close|(?!.*close)[ -~]*", re.IGNORECASE),
     b"Content-Length": re.compile(rb"[0-9]{1,9}"),

@@ -282,6 +282,12 @@ _PARAMETERS = {
         "``true`` asks for a ``heartbeat`` event every two seconds.",
         _STRING,
     ),
+    "partial": _parameter(
+        "header",
+        "Hraftd-Partial",
+        "``true`` leaves out the keys that the user may not read, instead of refusing.",
+        _STRING,
+    ),
     "applicant": _parameter(
         "header",
         "Hraftd-Applicant",
@@ -486,6 +492,7 @@ def _listing() -> Json:
             "at",
             "at_cluster",
             "limit",
+            "partial",
             "level",
             "freshness",
         ),

@@ -264,8 +264,10 @@ SCHEMAS: Json = {
             ),
             "more": _FLAG,
             "cluster": _STRING,
+            "left_out": _STRING,
         },
         "cluster",
+        "left_out",
     ),
     "Condition": {
         "oneOf": [
