@@ -77,22 +77,27 @@ async def _ask_backup(name: str, options: Namespace, screen: Screen) -> int:
         return await _action(name, options)(keys, options, screen)
 
 
+def client_arguments(options: Namespace) -> dict[str, Any]:
+    """Return the arguments for any kind of client, or raise :exc:`ValueError`."""
+    access = {"ca": options.ca, "user": options.user, "secure": options.secure}
+    if options.secure is None:
+        access |= certificate_options(os.environ)
+    return {
+        "endpoints": options.endpoint,
+        "timeout": options.timeout,
+        "wait_for_nodes": False,
+        "follow_replacement": follows_replacement(os.environ),
+        **access,
+    }
+
+
 def new_client(
     options: Namespace, reactor: IReactorTime, agent: IAgent | None = None
 ) -> Client:
     """Create a client; raise :exc:`CommandError` if the options are invalid."""
     try:
-        access = {"ca": options.ca, "user": options.user, "secure": options.secure}
-        if options.secure is None:
-            access |= certificate_options(os.environ)
         return Client(
-            options.endpoint,
-            reactor=cast("Any", reactor),
-            timeout=options.timeout,
-            agent=agent,
-            wait_for_nodes=False,
-            follow_replacement=follows_replacement(os.environ),
-            **access,
+            reactor=cast("Any", reactor), agent=agent, **client_arguments(options)
         )
     except ValueError as error:
         raise CommandError(USAGE, str(error)) from error
@@ -146,7 +151,7 @@ async def ask(
             return await action(cluster, options, screen)
     except HraftdError as error:
         cause = await _explained(error, client, options)
-        status, line = _describe_error(cause, options)
+        status, line = describe_error(cause, options)
         if name == "backup" and options.level != "none" and _is_level_too_strict(cause):
             line += ". To back up one node's data as it is, add --level none"
         # The usual statuses could be mistaken for the program's own.
@@ -199,7 +204,7 @@ def _action(name: str, options: Namespace) -> Action:
     return cast("Action", load(function))
 
 
-def _describe_error(error: HraftdError, options: Namespace) -> tuple[int, str]:
+def describe_error(error: HraftdError, options: Namespace) -> tuple[int, str]:
     """Return the exit status for an error, and a message with advice."""
     # Drop the node's "try again"; the cases below add their own advice.
     text = re.sub("[;,] try again", "", str(error))

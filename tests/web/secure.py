@@ -34,6 +34,7 @@ class Directory:
     def __init__(self, *, insecure_too: bool = False, **rights: str) -> None:
         self.insecure_too = insecure_too
         self.load_error: list[str] = []
+        self.suspended, self.is_file_outdated = frozenset(), False
         self._listeners: list[Callable[[], object]] = []
         self.change(**rights)
 
@@ -48,7 +49,11 @@ class Directory:
         certificates = SimpleNamespace(
             seconds_left=800 * 86_400, trusted_cas="0123abcd", issuing_ca="0123abcd"
         )
-        self.current = SimpleNamespace(users=users, certificates=certificates)
+        self.current = SimpleNamespace(
+            users=users,
+            certificates=certificates,
+            file=SimpleNamespace(text="", is_marker=False),
+        )
         for tell in self._listeners:
             tell()
 

@@ -184,11 +184,13 @@ class RestoreTests(SynchronousTestCase):
     def test_forwarded_restore_survives_a_leader_change(self) -> None:
         put, numbers = RestoreUpload.put, []
 
-        async def put_and_cut_off(restoring: RestoreUpload, piece: bytes) -> object:
+        async def put_and_cut_off(
+            restoring: RestoreUpload, piece: bytes, user
+        ) -> object:
             numbers.append(len(piece))
             if len(numbers) == 2:
                 self.cluster.group.cut("a")
-            return await put(restoring, piece)
+            return await put(restoring, piece, user)
 
         self.patch(RestoreUpload, "put", put_and_cut_off)
         answer = self.cluster.start("b", "POST", "/restore?forward", self.backup)

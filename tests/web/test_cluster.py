@@ -94,6 +94,7 @@ class StatusTests(ScriptedServerTestCase):
             "quota_bytes": None,
             "tokens": 0,
             "users": None,
+            "users_revision": None,
             "admin_passwords": None,
             "trusted_cas": None,
             "issuing_ca": None,

@@ -65,11 +65,11 @@ def during_upload(
     """Have other clients do some work between the first two chunks of a restore."""
     put_chunk = RestoreUpload.put
 
-    async def put_slowly(upload: RestoreUpload, piece: bytes) -> Written:
+    async def put_slowly(upload: RestoreUpload, piece: bytes, user) -> Written:
         if upload._number == 1:
             work()
             await deferLater(cluster.group.clock, 0.2)
-        return await put_chunk(upload, piece)
+        return await put_chunk(upload, piece, user)
 
     monkeypatch.setattr(RestoreUpload, "put", put_slowly)
 

@@ -425,7 +425,11 @@ def _member_warnings(
         reported = filter(None, (error, *weaknesses))
         lines += [f"{member.id}: {problem}" for problem in reported]
     for field, difference in _DIFFERENCES.items():
-        if names := _differing(members, field):
+        # Users that the cluster keeps differ only while a member lags.
+        is_replicated = field == "users" and any(
+            own.users_revision for own in _statuses(members)
+        )
+        if not is_replicated and (names := _differing(members, field)):
             lines.append(f"{names} {difference}")
     return lines
 

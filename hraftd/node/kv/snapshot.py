@@ -212,6 +212,14 @@ def read_users(items: Iterable[tuple[bytes, bytes]]) -> StoredUsers:
     raise CodecError("the snapshot's users have an unknown format")
 
 
+def users_in(chunk: bytes, *, is_first: bool) -> StoredUsers | None:
+    """Return the users in a chunk, if it has them; may raise ``CodecError``."""
+    position = read_header(chunk)[1] if is_first else 0
+    if chunk[position : position + 1] != USERS:
+        return None
+    return read_users(read_items(chunk, position + 1))
+
+
 def without_token_key(first_chunk: bytes) -> bytes:
     """Return a snapshot's first chunk without the secret of the users' tokens."""
     accounts = accounts_in(first_chunk)

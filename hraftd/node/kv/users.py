@@ -17,9 +17,6 @@ import msgspec
 
 from hraftd.common.encoding.entries import CodecError
 
-#: The limit on the text. Every change puts all of it into the log.
-MAX_USERS_BYTES = 4 << 20
-
 
 class StoredUsers(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """One revision of the users."""

@@ -113,7 +113,10 @@ class SiteContext:
 
     def status_warnings(self) -> list[str]:
         """Return the standing problems that ``/status`` reports as ``weaknesses``."""
-        return [*self.node_warnings.warnings(), *self._request_warnings]
+        found = [*self.node_warnings.warnings(), *self._request_warnings]
+        if self.file_users is not None and self.server.health.has_caught_up:
+            found += self.file_users.second_check.warnings()
+        return found
 
     def warn(self, warning: str) -> None:
         """Report a warning in the status until the node stops, and log it once."""

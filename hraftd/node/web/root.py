@@ -21,6 +21,7 @@ from hraftd.node.gateway.pending import Pending
 from hraftd.node.gateway.readiness import Readiness
 from hraftd.node.gateway.reads import Consistency, ReadLevel
 from hraftd.node.web.access.cluster_check import check_cluster
+from hraftd.node.web.access.user_changes import UserChanges
 from hraftd.node.web.monitoring.probe_paths import RAW_PROBE_PATHS
 from hraftd.node.web.parsing.headers import (
     FORM_BYTES,
@@ -57,7 +58,8 @@ from hraftd.server.requests.error_codes import ErrorCode
 from hraftd.server.requests.refusals import invalid, unavailable
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Sequence
+    from collections.abc import Awaitable, Callable, Coroutine, Sequence
+    from typing import Any
 
     from klein.resource import KleinResource
     from twisted.python.failure import Failure
@@ -69,7 +71,15 @@ if TYPE_CHECKING:
     from hraftd.node.web.monitoring.metrics import Metrics
 
 #: All classes with routes.
-APIS = (KeyAPI, CallAPI, WatchAPI, ClusterAPI, OperationsAPI, BackupAPI, PageAPI)
+APIS = (
+    KeyAPI,
+    CallAPI,
+    WatchAPI,
+    ClusterAPI,
+    OperationsAPI,
+    BackupAPI,
+    PageAPI,
+)
 
 _AUTHORITY = re.compile(rb"https?://[^/?]*", re.IGNORECASE)
 
@@ -112,7 +122,8 @@ class Root(Resource):
         clock = context.clock
         self._freshness = {it: gateway.freshness(Consistency(it)) for it in ReadLevel}
         backups = Backups(gateway, server, clock, lambda: context.requires_users)
-        self._backups = BackupAPI(backups, gateway.read_level, self._admit_early)
+        users = UserChanges(context)
+        self._backups = BackupAPI(backups, users, gateway.read_level, self._admit_early)
         #: Resources, keyed by the first segment of the path.
         self._resources: dict[bytes, KleinResource] = {}
         for api in (
@@ -145,17 +156,27 @@ class Root(Resource):
         permissions = self._context.access.permissions
         if permissions is None or not permissions.users.is_replicated or request.upload:
             return self._dispatch(request)
+        return self._dispatch_after(request, self._prepare(request, permissions))
+
+    def _dispatch_after(
+        self,
+        request: Request,
+        wait: Coroutine[Any, Any, None],
+        *,
+        is_check: bool = False,
+    ) -> int:
+        """Dispatch a request after a wait, which may be the last check of its user."""
 
         def proceed(failure: Failure | None) -> None:
             request.release_body()
             if failure is None:
-                self._dispatch(request)
+                self._dispatch(request, is_allowed=is_check)
             else:
                 send(request, failed(request, failure))
 
         # Otherwise anonymous clients could fill the memory of a node without a leader.
         request.hold_body()
-        preparing = Pending.run(self._prepare(request, permissions))
+        preparing = Pending.run(wait)
         request.notifyFinish().addErrback(lambda _: preparing.cancel())
         preparing.listen(proceed)
         return NOT_DONE_YET
@@ -182,20 +203,24 @@ class Root(Resource):
         """Check a request's user, without waiting for the end of its body."""
         if (permissions := self._context.access.permissions) is not None:
             await Pending.run(self._prepare(request, permissions)).as_deferred()
-            permissions.check(request)
+            if (second_check := self._context.access.check(request)) is not None:
+                await Pending.run(second_check()).as_deferred()
 
-    def _dispatch(self, request: Request) -> int:
+    def _dispatch(self, request: Request, *, is_allowed: bool = False) -> int:
         try:
             permissions = self._context.access.permissions
+            second_check = None
             try:
-                # An upload checks etcd's users itself, since it has to wait for them.
+                # If an upload's check has to wait, the upload makes that check itself.
                 if permissions is not None and not (
-                    request.upload and permissions.users.is_replicated
+                    is_allowed or (request.upload and permissions.users.is_replicated)
                 ):
-                    permissions.check(request)
+                    second_check = self._context.access.check(request)
             finally:
                 # A client must not take another cluster's denial for its own cluster's.
                 check_cluster(request, self._context)
+            if second_check is not None and not request.upload:
+                return self._dispatch_after(request, second_check(), is_check=True)
             check_body_headers(request)
             check_no_form(request, request.content.read(FORM_BYTES))
             request.content.seek(0)
@@ -226,7 +251,12 @@ class Root(Resource):
         """
         self._check_headers(request)
         permissions = self._context.access.permissions
-        is_checked = permissions is None or permissions.check_early(request)
+        try:
+            is_checked = permissions is None or permissions.check_early(request)
+        except Refusal as refusal:
+            if not self._context.access.is_doubtful(request, refusal):
+                raise
+            is_checked = False
         check_body_headers(request)
 
         def check_admitted() -> None:

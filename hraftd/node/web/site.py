@@ -371,7 +371,9 @@ class HttpSite(HTTPFactory):
                     hraftd_certificate_expires_seconds=(
                         security.current.certificates.seconds_left
                     ),
-                    hraftd_security_outdated=bool(security.load_error),
+                    hraftd_security_outdated=(
+                        bool(security.load_error) or security.is_file_outdated
+                    ),
                 )
             )
         return metrics
@@ -460,6 +462,9 @@ class HttpSite(HTTPFactory):
         permissions = self._access.permissions
         assert permissions is not None
         self._watchers.end_unauthorized(permissions.still_allows)
+        if self._security is not None:
+            for channel in list(self.channels):
+                channel.interrupt(self._access.must_interrupt)
 
     def _forget_logins(self) -> None:
         if self._fast_path is not None:

@@ -45,6 +45,7 @@ if TYPE_CHECKING:
     from hraftd.node.etcd_api.protocol import Method
     from hraftd.node.etcd_api.wire import Answer
     from hraftd.node.kv.etcd.view import Steps
+    from hraftd.node.web.any_request import AnyRequest
     from hraftd.node.web.connections.backpressure import Output
     from hraftd.node.web.connections.channel import Channel
     from hraftd.security.users import User
@@ -202,9 +203,7 @@ class Call(GrpcStream, kw_only=True):
 
     async def admit(self, request: GrpcRequest) -> None:
         """Authenticate a request; raise ``Refusal`` if its user may not make it."""
-        if (permissions := self.api.backend.access.permissions) is not None:
-            await permissions.users.prepare(request, self.api.until_fresh)
-            permissions.check(request)
+        await self.api.backend.access.admit(request, self.api.until_fresh)
         if self.method.name != "auth/authenticate":
             self.connection.trust()
 
@@ -317,6 +316,11 @@ class Call(GrpcStream, kw_only=True):
         if not self.is_over:
             self.hold(-len(request.body) - REQUEST_OVERHEAD)
         self.site.log(request)
+
+    def interrupt(self, is_affected: Callable[[AnyRequest], bool]) -> None:
+        if any(map(is_affected, self._pending)):
+            # This status does not claim that nothing was written.
+            self.finish(TIMED_OUT)
 
     def ended(self) -> None:
         self.cancel_deadline()

@@ -20,10 +20,11 @@ from hraftd.node.etcd_api.grpc.http2 import FRAME_BYTES, Http2, Http2Error, Reas
 from hraftd.node.etcd_api.grpc.status import Code, Status
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping
+    from collections.abc import Callable, Iterable, Mapping
 
     from twisted.internet.interfaces import IDelayedCall
 
+    from hraftd.node.web.any_request import AnyRequest
     from hraftd.node.web.connections.channel import Channel
     from hraftd.node.web.monitoring.grpc_metrics import GrpcMetrics
 
@@ -87,6 +88,7 @@ class StreamHandler(Protocol):
     def finish(self, status: Status) -> None: ...
     def data_received(self, data: bytes, is_last: bool) -> None: ...
     def expire_request(self) -> None: ...
+    def interrupt(self, is_affected: Callable[[AnyRequest], bool]) -> None: ...
     def flush(self) -> None: ...
     def resume(self) -> None: ...
     def abandon(self) -> None: ...
@@ -276,6 +278,11 @@ class GrpcConnection:
     def allow_reset(self) -> None:
         """Expect a reset, because a call has to wait and its caller may give up."""
         self._allowance += 1
+
+    def interrupt(self, is_affected: Callable[[AnyRequest], bool]) -> None:
+        """End the calls that have such a request in progress. Shortcuts have none."""
+        for stream in list(self.streams.values()):
+            stream.interrupt(is_affected)
 
     def expire_requests(self) -> None:
         """End the calls whose message is overdue. The channel's timer calls this."""

@@ -189,9 +189,11 @@ class Shortcuts:
         def proceed(failure: Failure | None) -> None:
             self._waits.discard(wait)
             accounts = self._backend.store.accounts
+            is_current = self._backend.access.is_current
             valid = []
             for call in calls:
-                if failure is None and call.accounts is accounts:
+                is_valid = call.accounts is accounts and is_current(call.user)
+                if failure is None and is_valid:
                     valid.append(call)
                 elif self._remove(call.stream_id):
                     rest = None if failure is None else partial(_known, failure)

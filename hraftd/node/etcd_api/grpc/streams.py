@@ -24,7 +24,10 @@ from hraftd.node.web.connections.backpressure import Output
 from hraftd.node.web.connections.channel import BUFFER_BYTES, Flow
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from hraftd.node.etcd_api.grpc.connection import GrpcConnection
+    from hraftd.node.web.any_request import AnyRequest
     from hraftd.node.web.connections.channel import Channel
     from hraftd.node.web.connections.protocols import ChannelSite
     from hraftd.node.web.monitoring.grpc_metrics import MethodStats
@@ -222,6 +225,9 @@ class GrpcStream(msgspec.Struct, eq=False):
         if self._allows(len(message)) and not inflater.eof:
             self.finish(Status(Code.INTERNAL, "the message is not valid gzip"))
         return None if self.is_over else message
+
+    def interrupt(self, is_affected: Callable[[AnyRequest], bool]) -> None:
+        """End the call if it has such a request in progress; for subclasses."""
 
     def expire_request(self) -> None:
         """End the call if its message has taken too long to arrive."""

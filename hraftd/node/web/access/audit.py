@@ -192,7 +192,11 @@ class AuditLog:
             line.decode("ascii", "backslashreplace"),
         )
         end = _end(request, code)
-        if not isinstance(target, KeysAndRanges):
+        if isinstance(target, list):
+            # A change of the users gets a line for each user or role.
+            for account in (None if is_refused else target) or [None]:
+                self._add(begin + _target_fields(account, request) + end)
+        elif not isinstance(target, KeysAndRanges):
             self._add(begin + _target_fields(target, request) + end)
         elif is_refused:
             self._add(begin + _first_names(target) + end)

@@ -2,19 +2,24 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING
 
 from hraftd.node.web.access.hashing_queue import HashingQueue
+from hraftd.server.requests.refusals import Refusal
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Awaitable, Callable, Coroutine, Sequence
+    from typing import Any
 
     from twisted.internet.interfaces import IReactorTime
 
+    from hraftd.common.parsing import ReadLevel
     from hraftd.node.gateway.gateway import Gateway
     from hraftd.node.web.access.authentication import UserSource
     from hraftd.node.web.access.file_users import FileUsers
     from hraftd.node.web.access.permissions import Permissions
+    from hraftd.node.web.any_request import AnyRequest
     from hraftd.security.credentials import NodeSecurity
     from hraftd.server.raft_server import RaftServer
 
@@ -30,6 +35,7 @@ class AccessControl:
         allowed. Do not keep the value, because a running node may learn of etcd's
         users.
     :ivar file_users: the users of a secure cluster; ``None`` on any other cluster.
+    :ivar is_current: returns whether a user still exists, and has the same rights.
     :ivar hashing: hashes the passwords of etcd's users.
     """
 
@@ -51,17 +57,70 @@ class AccessControl:
         self._gateway = gateway
         self._clock = clock
         self._has_route = has_route
+        self.is_current = gateway.user_check.is_current
         self.hashing = HashingQueue(clock)
         self.permissions: Permissions | None = None
         self.file_users: FileUsers | None = None
         if security is not None:
             from hraftd.node.web.access.file_users import FileUsers
 
-            self.file_users = FileUsers(security, server, clock, on_throttling)
+            self.file_users = FileUsers(security, gateway, server, clock, on_throttling)
             self._enforce(self.file_users)
-            gateway.user_check.look_up_with(
-                lambda credential: security.current.users.with_credential(credential)
-            )
+
+    def check(
+        self, request: AnyRequest
+    ) -> Callable[[], Coroutine[Any, Any, None]] | None:
+        """
+        Like :meth:`.Permissions.check`, but allow for a node that may be behind.
+
+        :return: a second check to await, if there is no verdict yet.
+        """
+        if (permissions := self.permissions) is None:
+            return None
+        refusal = None
+        try:
+            permissions.check(request)
+        except Refusal as denial:
+            if not self.is_doubtful(request, denial):
+                raise
+            refusal = denial.with_traceback(None)
+        else:
+            if not self.is_doubtful(request, None):
+                return None
+        assert self.file_users is not None
+        check = partial(permissions.check, request)
+        return partial(self.file_users.second_check.repeat, request, refusal, check)
+
+    def is_doubtful(self, request: AnyRequest, refusal: Refusal | None) -> bool:
+        """See :meth:`.SecondCheck.is_due`."""
+        users = self.file_users
+        return users is not None and users.second_check.is_due(request, refusal)
+
+    async def admit(
+        self, request: AnyRequest, until_fresh: Callable[[ReadLevel], Awaitable[None]]
+    ) -> None:
+        """Wait for the final verdict on a request, and raise it if it is a refusal."""
+        if self.permissions is not None:
+            await self.permissions.users.prepare(request, until_fresh)
+            if (second_check := self.check(request)) is not None:
+                await second_check()
+
+    def must_interrupt(self, request: AnyRequest) -> bool:
+        """
+        Return whether a request in progress could now reveal too much to its user.
+
+        A read may wait in many places after its check, and then see a newer state.
+        """
+        if self.is_current(request.as_user):
+            return False
+        path = request.path or b""
+        # Watches and waits are checked again by themselves, and so are writes. A
+        # request to etcd's API may turn out to be a read only once it has been parsed.
+        is_watch = request.may_continue is not None or path == b"/watch"
+        may_read = request.method in (b"GET", b"HEAD") or path.startswith(
+            (b"/v3/", b"/query/")
+        )
+        return may_read and not is_watch
 
     def adopt_etcd_users(self, *, uses_common_names: bool) -> Permissions:
         """

@@ -362,6 +362,8 @@ class Output:
 
     def abort(self) -> None:
         """Discard the output, and reset the connection."""
+        if self._is_closed:
+            return
         transport = self._protocol.transport
         # The protocol must not start another response.
         self._protocol.pauseProducing()

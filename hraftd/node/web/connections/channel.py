@@ -31,7 +31,7 @@ import json
 import re
 from enum import Enum, IntEnum, auto
 from functools import cached_property
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 from urllib.parse import quote
 
 from twisted.internet.interfaces import IHalfCloseableProtocol, ISSLTransport
@@ -53,6 +53,7 @@ if TYPE_CHECKING:
     from twisted.web import http
 
     from hraftd.common.overload.time_slicer import SlowWork
+    from hraftd.node.web.any_request import AnyRequest
     from hraftd.node.web.connections.protocols import (
         ChannelSite,
         FastPathHandler,
@@ -590,6 +591,14 @@ class Channel(HTTPChannel):
         self._apply_backpressure()
         self._closing.proceed()
         return self._closing
+
+    def interrupt(self, is_affected: Callable[[AnyRequest], bool]) -> None:
+        """End any such request in progress at once, without sending more of it."""
+        requests = cast("list[AnyRequest | None]", [self._waiting, *self.requests])
+        if self._grpc is not None:
+            self._grpc.interrupt(is_affected)
+        elif any(map(is_affected, filter(None, requests))):
+            self.output.abort()
 
     def drain(self, elapsed: float) -> None:
         """

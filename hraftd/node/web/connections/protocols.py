@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Protocol
 
-from hraftd.node.web.any_request import RequestSite
+from hraftd.node.web.any_request import AnyRequest, RequestSite
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -20,7 +20,6 @@ if TYPE_CHECKING:
     from hraftd.common.overload.load_shedder import LoadShedder
     from hraftd.common.overload.time_slicer import TimeSlicer
     from hraftd.common.overload.write_queue import WriteQueue
-    from hraftd.node.web.any_request import AnyRequest
 
 
 class GrpcHandler(Protocol):
@@ -33,6 +32,7 @@ class GrpcHandler(Protocol):
     def data_received(self, data: bytes) -> int: ...
     def resume(self) -> None: ...
     def expire_requests(self) -> None: ...
+    def interrupt(self, is_affected: Callable[[AnyRequest], bool]) -> None: ...
     def drain(self, *, is_overdue: bool) -> None: ...
     def close(self) -> None: ...
     def lost(self) -> None: ...
@@ -45,7 +45,7 @@ class FastPathHandler[C](Protocol):
     def is_awaiting_body(self, channel: C, data: bytes) -> bool: ...
 
 
-class WaitingRequest(Protocol):
+class WaitingRequest(AnyRequest, Protocol):
     """A view of :class:`hraftd.node.web.fast_path.request.LightRequest`."""
 
     def make_last(self) -> None: ...

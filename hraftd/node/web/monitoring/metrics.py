@@ -141,7 +141,7 @@ _TEXTS = {
         "Time until the earliest expiry among the node's certificates."
     ),
     "hraftd_security_outdated": (
-        "Whether a file in the node's security directory is unusable."
+        "Whether a file in the node's security directory is unusable or outdated."
     ),
     "etcd_server_has_leader": "The same as hraftd_has_leader.",
     "etcd_server_is_leader": "Whether this node is the leader.",

@@ -263,6 +263,17 @@ def successor(body: bytes) -> str | None:
     return members["id"]
 
 
+def users_change(body: bytes) -> tuple[str, str]:
+    """Return the version that ``PUT /users`` replaces, and the new text."""
+    members = json_object(body)
+    names = "version", "text"
+    _check_names("a change of the users", members, names)
+    for name in names:
+        if name not in members:
+            raise invalid(f"missing required field {name!r}")
+    return members["version"], members["text"]
+
+
 def nothing(body: bytes) -> None:
     """Check that the request body is either empty or an empty JSON object."""
     if _has_content(body):

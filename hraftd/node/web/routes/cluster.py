@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 from hraftd.common.addresses import Address, dialled_address, is_loopback
 from hraftd.interfaces import Applicant
+from hraftd.node.kv.commands import USERS_VERSION
 from hraftd.node.status import (
     ListedCluster,
     ListedMember,
@@ -110,6 +111,7 @@ class ClusterAPI:
             quota_bytes=None if quota == inf else int(quota),
             tokens=self._gateway.store.idempotency_keys,
             users=security.users.version if security else None,
+            users_revision=self._users_revision(),
             admin_passwords=security.users.admin_passwords if security else None,
             trusted_cas=certificates.trusted_cas if certificates else None,
             issuing_ca=certificates.issuing_ca if certificates else None,
@@ -120,6 +122,11 @@ class ClusterAPI:
             other_clusters=tuple(map(ListedCluster.of, status.other_clusters)),
             log=status.log,
         )
+
+    def _users_revision(self) -> int | None:
+        if self._file_users is None or not self._gateway.gate.allows(USERS_VERSION):
+            return None
+        return self._gateway.store.users_revision
 
     def _etcd_auth(self) -> str | None:
         accounts = self._gateway.accounts
