@@ -10,14 +10,18 @@ import io
 import logging
 import unicodedata
 from types import SimpleNamespace
+from unittest.mock import patch
 from urllib.parse import quote
 
 import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
+from twisted.internet.task import Clock
 from twisted.logger import Logger, globalLogPublisher, textFileLogObserver
 
+from hraftd.client import log as client_log
 from hraftd.common.log_escaping import escape_for_other_observers
+from hraftd.common.log_throttle import LogThrottle
 from hraftd.node.logs.log_lines import LogLines, StreamOutput
 from hraftd.replicated.runtime.hosting import _to_logging
 from tests.web.monitoring import Audited
@@ -66,7 +70,9 @@ def to_logging(text: str) -> str:
     logging.getLogger("hraftd").addHandler(handler)
     try:
         emit(Logger("hraftd.test", observer=_to_logging), text)
-        logging.getLogger("hraftd.client").warning("request to %s failed", text)
+        # Warnings are throttled, so this one would be shown only once for each text.
+        with patch.object(client_log, "_throttle", LogThrottle(Clock())):
+            client_log.logger.warning("request to %s failed", text)
     finally:
         logging.getLogger("hraftd").removeHandler(handler)
     return stream.getvalue()

@@ -44,6 +44,8 @@ class KeyTests(WithNode):
     @pytest.mark.medium
     def test_concurrent_puts_to_one_key_each_get_their_own_revision(self) -> None:
         """None of the writes waits for another."""
+        # The first write also raises the wire version.
+        self.response_to("kv/put", **kv("b", "1"))
         before = self.node.server.last_applied
         answers = [self.begin("kv/put", **kv("a", str(n))) for n in range(50)]
         self.browser.network.settle(0.0, 0.025)

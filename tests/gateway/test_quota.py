@@ -12,10 +12,12 @@ from hraftd.node.gateway.writes.outcomes import Written
 from hraftd.node.gateway.writes.quota import MARGIN
 from hraftd.node.kv.codec import encode_command
 from hraftd.node.kv.commands import (
+    MARKS_VERSION,
     BackupChunk,
     Delete,
     Idempotent,
     JournalEntry,
+    RequireVersion,
     Set,
     Transaction,
 )
@@ -180,25 +182,27 @@ class QuotaTests(BatchingTestCase):
         for number in range(5):
             assert self.accepts(Delete(f"large{number}"))
         assert self.accepts(lock("before"))
-        for number, chunk in enumerate(backup):
-            self.group.settled(
-                self.requests["a"].write(BackupChunk("b", number, chunk))
-            )
+        self.write_chunks("b", backup)
         assert self.size > 0.99 * QUOTA
         assert self.accepts(lock("after"))
+
+    def write_chunks(self, name, backup):
+        chunks = (BackupChunk(name, *each) for each in enumerate(backup))
+        for command in RequireVersion(MARKS_VERSION), *chunks:
+            self.requests["a"].write(command)
+            self.group.ticks(2)
 
     def end_restore_before(self, backup, *writes, ahead=()):
         """Propose writes right behind a backup's last chunk; return those refused."""
         name = f"b{self.a.last_applied}"
-        for number, chunk in enumerate(backup):
-            self.group.settled(
-                self.requests["a"].write(BackupChunk(name, number, chunk))
-            )
+        self.write_chunks(name, backup)
         commands = *ahead, BackupChunk(name, len(backup), b""), *writes
         refused = []
 
         def record(failure, command) -> None:
-            refused.append((command, refusal_of(failure.value).code))
+            # While the restore is being applied, the refusal invites another attempt.
+            assert refusal_of(failure.value).code is ErrorCode.NOT_READY
+            refused.append(command)
 
         for command in commands:
             self.a.propose(encode_command(command)).addErrback(record, command)
@@ -217,7 +221,7 @@ class QuotaTests(BatchingTestCase):
                 assert self.accepts(Delete(f"large{number}"))
             self.group.settled(self.a.propose(encode_command(retry)))
             refused = self.end_restore_before(backup, write, Delete("small0"))
-            assert refused == [(write, ErrorCode.QUOTA_EXCEEDED)]
+            assert refused == [write]
             assert 0.99 * QUOTA < self.size <= QUOTA
             assert self.outcome(insert).code == ErrorCode.QUOTA_EXCEEDED
 
@@ -233,7 +237,7 @@ class QuotaTests(BatchingTestCase):
         write = put("new", VALUE)
         call = JournalEntry("class", 0, VALUE.encode())
         refused = self.end_restore_before(full, write, call)
-        assert refused == [(write, ErrorCode.QUOTA_EXCEEDED)]
+        assert refused == [write]
 
     @pytest.mark.medium
     def test_delete_that_a_restore_undoes_makes_no_room_behind_it(self) -> None:
@@ -241,7 +245,7 @@ class QuotaTests(BatchingTestCase):
         backup, write = [*self.group.stores["a"].snapshot()], put("new")
         deletes = [Delete(f"large{number}") for number in range(5)]
         refused = self.end_restore_before(backup, write, ahead=deletes)
-        assert refused == [(write, ErrorCode.QUOTA_EXCEEDED)]
+        assert refused == [write]
 
     def error_at_the_election_after_a_restart(self, entries: int, deletes: int = 0):
         value, proposals = "v" * (QUOTA // entries - 200), []

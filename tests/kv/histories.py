@@ -33,6 +33,7 @@ from hraftd.node.kv.etcd.commands import EtcdCommand
 from hraftd.node.kv.etcd.layout import MINIMUM, MINIMUM_NEEDED
 from hraftd.node.kv.etcd.requests import Operation
 from hraftd.node.kv.staged_backup import encode_restore_name
+from hraftd.node.kv.users import StoredUsers
 
 _TEXTS = "a", "ab", "b", "etcd/key/a"
 _LEASES = 1, 2
@@ -140,6 +141,8 @@ class History(Random):
     def _field(self, kind, field, depth):
         if kind is Accounts and field.name == "revision":
             return (self._store.accounts or Accounts()).revision + 1
+        if kind is StoredUsers and field.name == "revision":
+            return self._store.users.revision + 1 if self._store.users else 1
         if field.name in _BY_NAME:
             value = self.choice(_BY_NAME[field.name])
             return str(value) if field.type is str else value
@@ -162,6 +165,8 @@ class History(Random):
                 return {self.choice(self._texts): self._value(kind.value_type, depth)}
             case types.LiteralType():
                 return self.choice(kind.values)
+            case types.EnumType():
+                return self.choice([*kind.cls])
         recent = self._store.client_index(self.log_index - self.randrange(2))
         choices = {
             types.StrType: self._texts,

@@ -336,7 +336,7 @@ def test_client_believes_that_it_holds_a_lock_only_while_it_does(tmp_path, way):
         probes.watch(Acquisition, "_next_state", is_late)
         contest = Contest(cluster, way)
         faults = [*product(contest.links(REQUESTS) + contest.links(RESPONSES), SHARES)]
-        for link, share in rng.sample(faults, len(faults)):
+        for link, share in rng.sample(faults * 2, 2 * len(faults)):
             for delay, seconds in (share * TTL, 1.5 * TTL), (0, rng.uniform(0, TTL)):
                 cluster.network.delays[link] = delay
                 contest.watch(seconds)

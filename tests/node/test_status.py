@@ -13,7 +13,6 @@ from msgspec.structs import fields, replace
 
 from hraftd.node.status import ListedMember, NodeAddress, NodeStatus, is_status
 from hraftd.node.web.openapi.schemas import SCHEMAS
-from hraftd.server.identity.lineage import LogSummary
 
 pytestmark = pytest.mark.medium
 
@@ -114,8 +113,7 @@ def test_endlessly_nested_log_cannot_be_compared() -> None:
 def test_missing_and_unknown_fields_of_other_releases_are_accepted() -> None:
     document = {"me": {"id": "a", "zone": 1}, "last_log_index": 7, "unknown": {}}
     status = NodeStatus.parse(document)
-    assert status.me == NodeAddress("a")
-    assert status.log == LogSummary(end=(0, 7), is_voter=True)
+    assert (status.me, status.last_log_index) == (NodeAddress("a"), 7)
 
 
 def test_schema_has_the_same_fields_as_the_status() -> None:
