@@ -125,10 +125,10 @@ class TimeSlicer:
         self._schedule()
         return work
 
-    def wait(self) -> Deferred[None]:
+    def wait(self, flow: Hashable = None) -> Deferred[None]:
         """Like :meth:`add`, for a coroutine. Cancel this if its client leaves."""
         ready: Deferred[None] = Deferred(lambda _: self.abandon(work))
-        work = self.add(lambda: ready.callback(None))
+        work = self.add(lambda: ready.callback(None), flow=flow)
         return ready
 
     def abandon(self, work: SlowWork) -> None:
