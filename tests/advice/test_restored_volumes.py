@@ -36,7 +36,7 @@ def recover(
 ) -> Callable[..., str]:
     """Return a function that stops a node, recovers it, and returns any error."""
 
-    def probe(server: Server) -> RunningMember | None:
+    def probe(server: Server, **_) -> RunningMember | None:
         [host] = (it for it in hosts.all if it.http == server.http)
         if not host.is_running:
             return None
