@@ -14,9 +14,9 @@ to read the modules:
    contains no HTTP code.
 
 The commands of :mod:`.offline` and :mod:`.help` need no running cluster, and ``dev``
-starts its own (:mod:`hraftd.lab`). Without a command, ``hraftd`` runs a :mod:`.node`,
-as the ``twistd`` plugin :mod:`.tap` does. :mod:`.etcd` is the separate command
-``hraftd-etcd``.
+starts its own (:mod:`hraftd.lab`). Those of :mod:`.users` change a cluster or a file.
+Without a command, ``hraftd`` runs a :mod:`.node`, as the ``twistd`` plugin :mod:`.tap`
+does. :mod:`.etcd` is the separate command ``hraftd-etcd``.
 
 A short command spends most of its time on imports, so modules that only some commands
 need are imported inside their functions.

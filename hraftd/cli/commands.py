@@ -195,7 +195,13 @@ COMMANDS = {
     "user": CommandSpec(
         "add or change a user of a secure cluster",
         options="arguments.parsing.user_options",
-        main="offline.security.run_user",
+        main="users.commands.run_user",
+        is_write=True,
+    ),
+    "role": CommandSpec(
+        "define a set of rights that users can share",
+        options="arguments.parsing.role_options",
+        main="users.commands.run_role",
         is_write=True,
     ),
     "recover": CommandSpec(

@@ -8,7 +8,8 @@ Read the modules in this order:
 - :mod:`hraftd.security.directory`: the files and their requirements.
 - :mod:`hraftd.security.users`: users, their passwords and their access rights.
   :mod:`~hraftd.security.grammar` parses those rights, :mod:`~hraftd.security.rights`
-  evaluates them, and :mod:`~hraftd.security.roles` edits the roles.
+  evaluates them, and :mod:`~hraftd.security.edits` and :mod:`~hraftd.security.roles`
+  change them. :mod:`~hraftd.security.adoption` covers their move into the cluster.
 - :mod:`hraftd.security.certificates`: the cluster's certificate authority and the
   certificates that it issues.
 - :mod:`hraftd.security.tls`: TLS between a connection and its protocol.

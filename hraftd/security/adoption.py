@@ -13,6 +13,7 @@ from __future__ import annotations
 from hashlib import sha256
 from typing import TYPE_CHECKING
 
+from hraftd.security.grammar import role_in
 from hraftd.security.users import CertificateEntry, name_in
 
 if TYPE_CHECKING:
@@ -58,10 +59,12 @@ def password_digests(text: str) -> set[str]:
     return {line.split()[1] for line in lines} - {"-"}
 
 
-def changed_users(before: str, after: str) -> list[str]:
-    """Return the names of the users whose lines differ between two valid texts."""
+def changed_names(before: str, after: str) -> tuple[list[str], list[str]]:
+    """Return the users, and the roles, whose lines differ between two valid texts."""
     lines = {*before.splitlines()} ^ {*after.splitlines()}
-    return sorted({*map(_owner, lines)} - {""})
+    users = filter(None, map(_owner, lines))
+    roles = filter(None, map(role_in, lines))
+    return sorted({*users}), sorted({*roles})
 
 
 def _owner(line: str) -> str:

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 from hraftd.lab.plan import Plan, is_free
 from tests.tools.other_processes import ctrl_c
-from tests.tools.ports import reserved_ports
+from tests.tools.ports import free_port, reserved_ports
 from tests.tools.processes import DEADLINE, ROOT, Program, environment, until
 
 if TYPE_CHECKING:
@@ -21,6 +21,9 @@ if TYPE_CHECKING:
 
 
 def command(*arguments: str) -> list[str]:
+    if arguments[:1] == ("user",) and "--endpoint" not in arguments:
+        # Whatever listens at the default address is none of the test's business.
+        arguments += "--endpoint", f"127.0.0.1:{free_port()}"
     return [sys.executable, "-m", "hraftd", *arguments]
 
 

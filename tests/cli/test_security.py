@@ -22,6 +22,7 @@ from hraftd.common.environment import CLIENT_VARIABLES
 from hraftd.security.directory import read_directory
 from hraftd.security.users import ANYONE, Users, basic_authorization
 from tests.client.served import ServedNode
+from tests.tools.ports import free_port
 
 from . import Ran, Terminal
 
@@ -33,6 +34,8 @@ if TYPE_CHECKING:
 
 def run(*words: str, output: type[io.StringIO] = io.StringIO) -> Ran:
     screen = Screen(output(), output())
+    if words[0] == "user":
+        words += "--endpoint", f"127.0.0.1:{free_port()}"
     try:
         main = load(COMMANDS[words[0]].main)
         status = main(read_options(words[0], words[1:]), screen)
@@ -132,12 +135,17 @@ def test_adding_a_second_password_warns_that_the_first_keeps_its_access_rights(
     assert "still works and has its own rights (write)" in again.err
     assert f"hraftd user {where} --set-rights app RIGHT..." in again.err
     assert f"hraftd user {where} --remove-old app" in again.err
-    for said in ("", "app has only one password; add another first\n"):
+    for said in (
+        "users to every node\n",
+        "app has only one password; add another first\n",
+    ):
         removed = run("user", where, "--remove-old", "app")
-        assert (removed.status, removed.err) == (DONE, said)
+        assert removed.status == DONE
+        assert removed.err.endswith(said)
         assert run("user", where, "--list").out.endswith("  read\n")
     run("user", where, "app")
-    assert run("user", where, "--set-rights", "app", "read:a/", "read:b/").err == ""
+    changed = run("user", where, "--set-rights", "app", "read:a/", "read:b/")
+    assert "Only the file has changed" in changed.err
     run("user", where, "b", "write:b/")
     rows = [line.split() for line in run("user", where, "--list").out.splitlines()]
     assert [(name, *rights) for name, _, *rights in rows] == [

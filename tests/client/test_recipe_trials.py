@@ -21,11 +21,11 @@ import pytest
 from attrs import frozen
 
 from hraftd import AsyncClient, Client, HraftdError, LockLost, Refused, Unavailable
-from hraftd.security.directory import add_user
 from tests.integration.secure import as_tls_admin, secure_directory
 from tests.project.pages import blocks
 from tests.tools.nodes import NodeProcess
 from tests.tools.processes import DEADLINE, ROOT, environment, until
+from tests.tools.users import add_user
 
 __all__ = ["as_tls_admin", "secure_directory"]
 

@@ -173,6 +173,8 @@ TABLE = """
 .. .. ..m . r. ... .. ...
     POST /v3/auth/authenticate {}
 .. .. ... . .. ... .. ...
+    GET /users
+    PUT /users {}
     POST /v3/auth/enable {}
     POST /v3/auth/disable {}
     POST /v3/auth/tokens/revoke {}

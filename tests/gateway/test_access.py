@@ -45,9 +45,9 @@ LEAST_USER = {
         POST /v3/election/resign /v3/election/leader /v3/election/observe
     """,
     "root": """
-        GET /key /key/a /watch /backup
+        GET /key /key/a /watch /backup /users
         POST /key /txn /call/add /query/counts /restore /snapshot /join /leader
-        PUT /key/a
+        PUT /key/a /users
         PATCH /key/a
         DELETE /key /key/b /nodes/z
         GRPC /v3/maintenance/snapshot

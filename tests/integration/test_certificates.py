@@ -12,10 +12,11 @@ import pytest
 
 from hraftd.client import aio, blocking
 from hraftd.security.contexts import NODE_NAME
-from hraftd.security.directory import add_user, make_directory, remove_user
+from hraftd.security.directory import make_directory
 from tests.security.authority import Authority
 from tests.tools.nodes import write
 from tests.tools.processes import Program, command, until
+from tests.tools.users import add_user, remove_user
 
 from .secure import ATTENTIVE, run, shown, status_of
 from .wall_clock import WHY_NO_WALL_CLOCK, WallClock

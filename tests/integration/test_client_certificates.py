@@ -13,10 +13,11 @@ import pytest
 
 from hraftd.security.certificates import new_certificate
 from hraftd.security.contexts import NODE_NAME, for_clients, for_outbound_peers
-from hraftd.security.directory import add_certificate, add_user, read_directory
+from hraftd.security.directory import read_directory
 from tests.integration.releases import upgrade
 from tests.integration.secure import status_of
 from tests.tools.processes import DEADLINE, until
+from tests.tools.users import add_certificate, add_user
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -16,10 +16,10 @@ import pytest
 from twisted.names import dns
 
 from hraftd.security.contexts import for_clients
-from hraftd.security.directory import add_user
 from tests.tools.nodes import leader_among
 from tests.tools.ports import free_port
 from tests.tools.processes import until
+from tests.tools.users import add_user
 
 from .programs import Etcdctl, background, eventually, kill_leader, needs
 from .releases import upgrade

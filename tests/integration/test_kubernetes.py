@@ -16,9 +16,9 @@ import pytest
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from hraftd.security.directory import add_certificate, add_user
 from tests.tools.ports import free_port
 from tests.tools.processes import DEADLINE, ROOT, until
+from tests.tools.users import add_certificate, add_user
 
 from .programs import background, eventually, kill_leader, needs
 

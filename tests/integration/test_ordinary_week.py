@@ -17,10 +17,11 @@ from threading import Event
 import pytest
 
 from hraftd.client.blocking import Client
-from hraftd.security.directory import add_user, make_directory
+from hraftd.security.directory import make_directory
 from tests.cli import real
 from tests.tools.nodes import Connection, leader_among
 from tests.tools.processes import DEADLINE, Program, until
+from tests.tools.users import add_user
 
 from .secure import ATTENTIVE, run, shown, status_of
 

@@ -16,7 +16,6 @@ import pytest
 from hraftd.client import Refused, VersionedValue
 from hraftd.client.blocking import Client
 from hraftd.security.contexts import for_clients
-from hraftd.security.directory import add_user
 from tests.project.pages import blocks, text_of
 from tests.security.authority import Authority
 from tests.tools.etcd_json import decoded, encoded
@@ -24,6 +23,7 @@ from tests.tools.nodes import leader_among
 from tests.tools.ports import free_port
 from tests.tools.processes import DEADLINE, Program, until
 from tests.tools.proxies import PROXIES, command_line, configuration, program_at
+from tests.tools.users import add_user
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -19,12 +19,12 @@ import pytest
 
 from hraftd import Client
 from hraftd.security.contexts import for_clients
-from hraftd.security.directory import add_user
 from tests.security.authority import Authority
 from tests.tools.nodes import leader_among
 from tests.tools.ports import free_port
 from tests.tools.processes import DEADLINE, Program, until
 from tests.tools.proxies import PROXIES, command_line, configuration, program_at
+from tests.tools.users import add_user
 
 from .programs import attempt, background, needs
 

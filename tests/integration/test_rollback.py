@@ -18,7 +18,6 @@ from hraftd.client.blocking import Client
 from hraftd.client.errors import NotAcquired
 from hraftd.client.transactions import Absent, Set
 from hraftd.node.kv.etcd.layout import PAUSED
-from hraftd.security.directory import add_certificate
 from tests.integration.etcd_command import EtcdCommandCluster as EtcdCluster
 from tests.integration.etcd_users import Members, log_in, send
 from tests.integration.lifecycle import members_file, recover
@@ -41,6 +40,7 @@ from tests.tools.etcd_json import call, decoded, encoded, prefix
 from tests.tools.nodes import leader_among, until_caught_up, until_compared, write
 from tests.tools.ports import free_port
 from tests.tools.processes import DEADLINE, ROOT, until
+from tests.tools.users import add_certificate
 
 if TYPE_CHECKING:
     from pathlib import Path

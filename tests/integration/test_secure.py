@@ -28,12 +28,12 @@ import pytest
 from hraftd.client.blocking import Client
 from hraftd.node.web.access.login_throttle import FIRST
 from hraftd.security.contexts import NODE_NAME, for_clients
-from hraftd.security.directory import add_user, remove_user
 from tests.cli import real
 from tests.integration.secure import ATTENTIVE, run
 from tests.security.authority import Authority
 from tests.tools.nodes import ended_with_one_line, leader_among, write
 from tests.tools.processes import DEADLINE, until
+from tests.tools.users import add_user, remove_user
 
 if TYPE_CHECKING:
     import ssl

@@ -64,7 +64,7 @@ _MEANWHILE = {
     "systemctl enable --now hraftd@node0": """
         systemctl enable --now hraftd@node1 hraftd@node2""",
     # The program has only the variables that the guide gives it.
-    "journalctl": f"""
+    "hraftd role": f"""
         unset HRAFTD_SECURE HRAFTD_ENDPOINTS
         cd /tmp && cp /etc/hraftd/secure/ca.pem .
         {_VARIABLES.replace("app:PASSWORD", "$(cat /root/app)")}
@@ -177,7 +177,7 @@ def test_documented_systemd_commands_work(tmp_path: Path) -> None:
                 machine.exports += f"{line}\n"
             elif line == "hraftd status":
                 machine.type(line, statuses.pop(0))
-            elif line.startswith("hraftd user /etc/hraftd/secure app "):
+            elif line.startswith("hraftd user --cluster app "):
                 machine.type(f"{line} >/root/app")
             elif line.startswith("runuser"):
                 machine.type(f"echo yes | {line}")

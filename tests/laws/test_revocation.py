@@ -21,7 +21,7 @@ from hraftd.node.web.fast_path.dispatch import FastPath
 from tests.etcd_api.grpc import message
 from tests.laws.nodes import etcd, running
 from tests.laws.probes import probing
-from tests.laws.users import EtcdUsers, FileUsers
+from tests.laws.users import EtcdUsers, FileUsers, ReplicatedUsers
 from tests.laws.wires import GrpcWire, HttpWire
 from tests.tools.etcd_json import prefix
 
@@ -34,7 +34,7 @@ STORED = f"etcd/key/{KEY}"
 #: The secret's values before and after the revocation.
 OLD, NEW = "the old secret", "the new secret"
 
-KINDS = EtcdUsers, FileUsers
+KINDS = EtcdUsers, FileUsers, ReplicatedUsers
 
 GRPC_PATHS = {it.name: path.decode() for path, it in BY_PATH.items()}
 
@@ -76,7 +76,7 @@ WITHOUT_KEYS = (
     "(auth|cluster|lock)/.*|kv/compaction|lease/(grant|revoke|keepalive|leases)"
     "|election/(campaign|proclaim|resign)"
     "|maintenance/(status|alarm|defragment|transfer-leadership)"
-    "|status|nodes|leader|join|snapshot|restore|events|metrics|healthz|readyz"
+    "|status|nodes|leader|join|snapshot|restore|users|events|metrics|healthz|readyz"
     "|health|livez|version|openapi.json|page|"
 )
 

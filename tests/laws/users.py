@@ -1,10 +1,11 @@
 """
-The two kinds of cluster that have users, and each way in which a user loses a right.
+The kinds of cluster that have users, and each way in which a user loses a right.
 
-Both have a ``bystander``, who may do all that the subject could, and loses nothing.
+All have a ``bystander``, who may do all that the subject could, and loses nothing.
 The subject of a revocation keeps at most the right to keys under ``open``.
 """
 
+import shutil
 import ssl
 from base64 import b64encode
 from json import loads
@@ -13,10 +14,11 @@ from typing import NamedTuple
 from hraftd.common.tuning import Tuning
 from hraftd.node.settings import Settings
 from hraftd.raft.configuration import Server
-from hraftd.security import directory as files
 from hraftd.security.credentials import POLL_SECONDS
+from hraftd.security.directory import make_directory
 from tests.laws.nodes import enable_authentication, etcd
 from tests.laws.wires import HttpWire
+from tests.tools import users as files
 from tests.tools.etcd_json import prefix
 from tests.tools.virtual_cluster import VirtualCluster, host_of
 
@@ -46,8 +48,8 @@ class ClusterWithUsers(VirtualCluster):
 
     tuning = Tuning(bcrypt_cost=4)
 
-    def __init__(self, directory):
-        super().__init__(directory, "ab")
+    def __init__(self, directory, names="ab"):
+        super().__init__(directory, names)
         self.subject = {}
         self._login = None
 
@@ -176,10 +178,10 @@ class EtcdUsers(ClusterWithUsers):
 class FileUsers(ClusterWithUsers):
     """Nodes that run with ``--secure``. A revocation yields when it is prepared."""
 
-    def __init__(self, directory):
-        super().__init__(directory)
+    def __init__(self, directory, names="ab"):
+        super().__init__(directory, names)
         self.secure = directory / "secure"
-        files.make_directory(self.secure)
+        make_directory(self.secure)
         self.client_options = {"ca": self.secure / "ca.pem"}
 
     def _run(self, settings, reactor, system):
@@ -190,9 +192,12 @@ class FileUsers(ClusterWithUsers):
             *(f"tcp:{port}:interface={host}" for port in (2380, 2379)),
             data_dir=settings.data_dir,
             join=() if name == "a" else (f"{host_of('a')}:2379",),
-            secure=self.secure,
+            secure=self.directory_of(name),
         )
         super()._run(secure, reactor, system)
+
+    def directory_of(self, name):
+        return self.secure
 
     def tls_context(self, kind, credentials):
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
@@ -271,3 +276,21 @@ class FileUsers(ClusterWithUsers):
         *(*NARROWINGS, replace_user, remove_old_credentials),
         *(close_to_anyone, change_admin_password),
     )
+
+
+class ReplicatedUsers(FileUsers):
+    """The same, but each node keeps its first file, and changes go through the log."""
+
+    def directory_of(self, name):
+        own = self.directory / f"secure-{name}"
+        if not own.exists():
+            shutil.copytree(self.secure, own)
+        return own
+
+    def reload(self):
+        version = self.call("GET /users")["version"]
+        text = (self.secure / "users").read_text()
+        assert self.call("PUT /users", {"version": version, "text": text})
+        self.wait(0.2)
+
+    REVOCATIONS = FileUsers.REVOCATIONS[:-1]

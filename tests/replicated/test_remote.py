@@ -22,7 +22,7 @@ from hraftd.replicated import (
     retired,
 )
 from hraftd.replicated.exceptions import Raised, rebuild_exception
-from hraftd.security.directory import add_user, make_directory
+from hraftd.security.directory import make_directory
 from tests.replicated.bank import Bank
 from tests.replicated.members import (
     members,
@@ -44,6 +44,7 @@ from tests.replicated.shop import (
 )
 from tests.tools.processes import DEADLINE, until
 from tests.tools.refusals import until_unavailable
+from tests.tools.users import add_user
 from tests.web import SLOW_HEADER
 
 __all__ = ["members"]

@@ -17,9 +17,10 @@ from hraftd.security import contexts
 from hraftd.security.certificates import new_authority, new_certificate
 from hraftd.security.contexts import NODE_NAME, for_clients
 from hraftd.security.credentials import NodeSecurity
-from hraftd.security.directory import add_certificate, add_user, make_directory
+from hraftd.security.directory import make_directory
 from hraftd.security.tls import TlsClientEndpoint, TlsFactory, TlsLayer
 from tests.tools.sites import build_site
+from tests.tools.users import add_certificate, add_user
 from tests.web import OneNode, received
 from tests.web.secure import request
 

@@ -13,17 +13,16 @@ from hraftd.node.secure_setup import wrap_in_tls
 from hraftd.security.certificates import new_certificate
 from hraftd.security.contexts import NODE_NAME, for_clients
 from hraftd.security.credentials import Credentials
-from hraftd.security.directory import (
+from hraftd.security.directory import make_directory, read_directory
+from hraftd.security.errors import SecurityError
+from tests.security.links import CertifiedNode, Link
+from tests.tools.users import (
     add_certificate,
     add_user,
     change_rights,
     listed_certificates,
-    make_directory,
-    read_directory,
     remove_user,
 )
-from hraftd.security.errors import SecurityError
-from tests.security.links import CertifiedNode, Link
 from tests.web.secure import request
 
 if TYPE_CHECKING:

@@ -18,20 +18,19 @@ from twisted.logger import capturedLogs, formatEvent
 from hraftd.security import certificates
 from hraftd.security.access import for_administrator, for_user
 from hraftd.security.credentials import POLL_SECONDS, Credentials, NodeSecurity
-from hraftd.security.directory import (
+from hraftd.security.directory import make_directory, read_directory
+from hraftd.security.errors import SecurityError
+from hraftd.security.users import ANYONE
+from hraftd.storage.directory_lock import DirectoryLock
+from tests.tools.reactors import SynchronousReactor
+from tests.tools.users import (
     add_certificate,
     add_user,
     change_rights,
     listed_certificates,
     listed_users,
-    make_directory,
-    read_directory,
     remove_user,
 )
-from hraftd.security.errors import SecurityError
-from hraftd.security.users import ANYONE
-from hraftd.storage.directory_lock import DirectoryLock
-from tests.tools.reactors import SynchronousReactor
 
 if TYPE_CHECKING:
     from pathlib import Path

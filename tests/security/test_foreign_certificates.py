@@ -25,10 +25,11 @@ from cryptography.hazmat.primitives.serialization import (
 
 from hraftd.security.certificates import new_certificate
 from hraftd.security.contexts import NODE_NAME, for_clients
-from hraftd.security.directory import add_user, read_directory, remove_user
+from hraftd.security.directory import read_directory
 from hraftd.security.tls import TlsLayer
 from tests.security.links import CertifiedNode, Link
 from tests.tools.seeds import SEED
+from tests.tools.users import add_user, remove_user
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -28,16 +28,12 @@ from hraftd.node.logs.log_lines import LogLines
 from hraftd.node.secure_setup import open_security
 from hraftd.replicated.runtime.hosting import parse_settings
 from hraftd.security.credentials import Credentials
-from hraftd.security.directory import (
-    add_certificate,
-    add_user,
-    make_directory,
-    read_directory,
-)
+from hraftd.security.directory import make_directory, read_directory
 from hraftd.security.errors import SecurityError
 from hraftd.security.own_certificates import CertificateFiles, OwnCertificates
 from hraftd.security.users import Users, basic_authorization, user_line
 from tests.client.served import ServedNode
+from tests.tools.users import add_certificate, add_user
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator

@@ -51,6 +51,7 @@ from hraftd.node.web.routes.cluster import ClusterAPI
 from hraftd.node.web.routes.keys import KeyAPI
 from hraftd.node.web.routes.operations import OperationsAPI
 from hraftd.node.web.routes.page import PageAPI
+from hraftd.node.web.routes.users import UsersAPI
 from hraftd.node.web.routes.watch import WatchAPI
 from hraftd.node.web.watching.cluster_events import ClusterEvents
 from hraftd.node.web.watching.heartbeats import Heartbeats
@@ -76,6 +77,7 @@ APIS = (
     CallAPI,
     WatchAPI,
     ClusterAPI,
+    UsersAPI,
     OperationsAPI,
     BackupAPI,
     PageAPI,
@@ -133,6 +135,7 @@ class Root(Resource):
                 gateway, server, Heartbeats(context.watchers, server, context.clock)
             ),
             ClusterAPI(context),
+            UsersAPI(users, gateway),
             OperationsAPI(Readiness(server, gateway, clock), metrics),
             self._backups,
             PageAPI(ClusterEvents(context)),

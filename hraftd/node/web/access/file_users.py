@@ -19,7 +19,8 @@ from hraftd.node.web.access.authentication import (
 )
 from hraftd.node.web.access.login_throttle import LoginThrottle
 from hraftd.node.web.access.second_check import SecondCheck
-from hraftd.security.adoption import changed_users
+from hraftd.security.adoption import changed_names
+from hraftd.security.grammar import ROLE
 from hraftd.security.tokens import Tokens, token_in
 from hraftd.security.users import ADMIN, basic_authorization, digest_in
 from hraftd.server.requests.error_codes import ErrorCode
@@ -99,11 +100,12 @@ class FileUsers:
             self._log.info("loaded revision {n} of the users", n=stored.revision)
             return
         earlier = stored.file_text if before is None else before.text
+        users, roles = changed_names(earlier, stored.text)
         self._log.info(
             "{author} made revision {n} of the users, which changes {names}",
             author=stored.author,
             n=stored.revision,
-            names=", ".join(changed_users(earlier, stored.text)) or "nobody",
+            names=", ".join([*users, *(ROLE + it for it in roles)]) or "nobody",
         )
 
     def _token_salt(self) -> str:

@@ -173,10 +173,10 @@ class Permissions:
                 if not user.may_call(name):
                     what = f"is not allowed to call {quote_briefly(name)}"
                     raise _refusal(request, user, what)
-            case (b"POST", b"join" | b"leader" | b"snapshot" | b"restore") | (
-                b"DELETE",
-                b"nodes",
-                _,
+            case (
+                (b"POST", b"join" | b"leader" | b"snapshot" | b"restore")
+                | (b"DELETE", b"nodes", _)
+                | (b"GET" | b"PUT", b"users")
             ):
                 if not user.is_admin:
                     raise _refusal(

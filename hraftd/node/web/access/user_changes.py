@@ -55,7 +55,7 @@ class UserChanges:
         """Raise a refusal unless this node has such users. Call this first."""
         if self._context.file_users is None:
             raise Refusal(
-                ErrorCode.PATH_NOT_FOUND, "this node was started without --secure"
+                ErrorCode.PATH_NOT_FOUND, "this node has no security directory"
             )
 
     @property
@@ -160,4 +160,7 @@ def _conflict() -> Refusal:
     return Refusal(
         ErrorCode.PRECONDITION_FAILED,
         "the users have changed since they were read; read them again",
+        # Clients expect these fields in every 412.
+        value=None,
+        index=None,
     )

@@ -699,6 +699,23 @@ _PATHS: Json = {
             body=_json_body("Nothing", required=False),
         ),
     },
+    "/users": {
+        "get": _operation(
+            operation_id="getUsers",
+            summary="Read the users and roles of a secure cluster",
+            response={**_success("Users"), "headers": _FALLBACK},
+            errors=(404, 503),
+            parameters=("level", "freshness"),
+        ),
+        "put": _operation(
+            operation_id="replaceUsers",
+            summary="Replace the users and roles of a secure cluster",
+            response=_success("UsersReplaced"),
+            errors=(404, 412, *_BODY_ERRORS),
+            parameters=("forward",),
+            body=_json_body("UsersChange"),
+        ),
+    },
     "/backup": {
         "get": _operation(
             operation_id="backup",

@@ -366,6 +366,11 @@ SCHEMAS: Json = {
     "Restored": _object(
         {"index": _INDEX, "keys": _COUNT, "warnings": _list_of(_STRING)}
     ),
+    "Users": _object(
+        {"version": _STRING, "revision": _COUNT, "text": _STRING, "file": _STRING}
+    ),
+    "UsersChange": _request_object({"version": _STRING, "text": _STRING}),
+    "UsersReplaced": _object({"version": _STRING, "revision": _COUNT}),
     "Nothing": _request_object({}),
     "Description": {"type": "object"},
     "EtcdError": _object(

@@ -1,0 +1,188 @@
+"""``hraftd user`` and ``hraftd role`` with a running node."""
+
+import io
+import json
+import shutil
+
+import pytest
+
+from hraftd.cli.arguments.parsing import read_options
+from hraftd.cli.commands import COMMANDS, load
+from hraftd.cli.exit_codes import DONE, FAILED, UNAVAILABLE, USAGE, CommandError
+from hraftd.cli.output import Screen
+from hraftd.cli.users import places
+from hraftd.client import NotAuthenticated, PreconditionFailed
+from hraftd.client.blocking import Client
+from hraftd.common.environment import CLIENT_VARIABLES
+from hraftd.node.gateway.writes.version_gate import VersionGate
+from hraftd.security.adoption import MARKER
+from hraftd.security.directory import make_directory
+from tests.client.served import ServedNode
+from tests.tools.ports import free_port
+from tests.tools.users import add_user
+
+from . import Ran
+
+pytestmark = pytest.mark.medium
+
+
+def run(line):
+    name, *words = line.split()
+    screen = Screen(io.StringIO(), io.StringIO())
+    try:
+        status = load(COMMANDS[name].main)(read_options(name, words), screen)
+    except CommandError as stop:
+        return Ran(stop.status, screen.out.getvalue(), stop.line)
+    return Ran(status, screen.out.getvalue(), screen.err.getvalue())
+
+
+def succeed(line):
+    ran = run(line)
+    assert ran.status == DONE, ran
+    return ran.out.strip()
+
+
+class Site:
+    """A node with the user ``old``, and a copy of its directory named ``dir``."""
+
+    def __init__(self, folder):
+        make_directory(folder / "node")
+        self.old = f"old:{add_user(folder / 'node', 'old', ['read'])}"
+        shutil.copytree(folder / "node", folder / "dir")
+        self.file = folder / "dir" / "users"
+        self.node = ServedNode(folder / "node")
+
+    def knows(self, user):
+        with Client(self.node.address, ca="dir/ca.pem", user=user) as client:
+            try:
+                return bool(client.status())
+            except NotAuthenticated:
+                return False
+
+
+@pytest.fixture
+def site(tmp_path, monkeypatch):
+    site = Site(tmp_path)
+    monkeypatch.chdir(tmp_path)
+    for name in CLIENT_VARIABLES:
+        monkeypatch.delenv(name, raising=False)
+    monkeypatch.setenv("HRAFTD_ENDPOINTS", site.node.address)
+    yield site
+    site.node.end()
+
+
+def test_directory_form_changes_the_cluster_and_marks_the_file(site):
+    before = site.file.read_text()
+    assert "old" in succeed("user dir --list")
+    assert site.file.read_text() == before
+    added = run("user dir app write:app/")
+    assert added.err == ""
+    assert site.knows(added.out.strip())
+    assert site.knows(site.old)
+    assert site.file.read_text() == MARKER
+    assert site.file.with_suffix(".old").read_text() == before
+    assert run("user dir --remove old") == Ran(DONE, "", "")
+    assert not site.knows(site.old)
+    assert "unknown user old" in run("user dir --remove old").err
+    succeed("user dir --cert app")
+    assert "(certificate)" in succeed("user dir --list app")
+
+
+def test_removal_fails_if_the_file_is_marked_and_no_node_responds(site):
+    succeed("user dir app")
+    ran = run(f"user dir --remove old --endpoint 127.0.0.1:{free_port()}")
+    assert ran.status == UNAVAILABLE
+    assert site.file.read_text() == MARKER
+
+
+def test_operator_manages_roles_and_passwords_with_their_own_credentials(
+    site, monkeypatch
+):
+    monkeypatch.setenv("HRAFTD_CA", "dir/ca.pem")
+    monkeypatch.setenv("HRAFTD_USER", site.old)
+    assert "requires the right admin" in run("user --cluster me admin").err
+    monkeypatch.setenv("HRAFTD_USER", succeed("user --cluster ops admin --secure dir"))
+    assert site.file.read_text() != MARKER
+    assert "unknown role dev" in run("user --cluster dev1 role:dev").err
+    succeed("role dev read:prod/ deny:prod/secrets/")
+    first = succeed("user --cluster dev1 role:dev write:a%b/")
+    second = succeed("user --cluster --rotate dev1")
+    listed = succeed("user --cluster --list dev1 --json").splitlines()
+    assert [json.loads(it)["rights"] for it in listed] == 2 * [
+        ["role:dev", "write:a%b/"]
+    ]
+    succeed("user --cluster --remove-old dev1")
+    assert (site.knows(first), site.knows(second)) == (False, True)
+    assert succeed("role --list") == "dev  read:prod/ deny:prod/secrets/"
+    assert "in use by dev1" in run("role --remove dev").err
+    succeed("user --cluster --set-rights dev1 read")
+    succeed("role --remove dev")
+    assert succeed("role --list") == ""
+    # The unmarked copy is still the adopted text, so the next change marks it.
+    succeed("user dir --remove dev1")
+    assert site.file.read_text() == MARKER
+
+
+@pytest.mark.parametrize(
+    "line", ["user", "user --cluster", "user dir a --secure dir", "role dev", "role"]
+)
+def test_incomplete_command_line_is_refused(site, line):
+    assert run(line).status == USAGE
+
+
+def test_file_that_the_nodes_do_not_have_is_not_adopted(site):
+    add_user(site.file.parent, "uncopied", [])
+    ran = run("user dir --remove old --timeout 200ms")
+    assert (ran.status, "copy it to every node" in ran.err) == (FAILED, True)
+    assert "old " in site.file.read_text()
+    succeed("user --cluster --secure dir new")
+    assert "differs from the file that the cluster" in run("user dir other").err
+    assert "uncopied" in site.file.read_text()
+
+
+def test_read_only_directory_stays_as_it_is(site, monkeypatch):
+    def refuse(*_):
+        raise OSError(30, "Read-only file system")
+
+    monkeypatch.setattr("hraftd.security.directory.replacing", refuse)
+    assert site.knows(succeed("user dir app"))
+    assert run("user dir --remove old") == Ran(DONE, "", "")
+    assert not site.knows(site.old)
+
+
+def test_wrong_admin_password_is_no_reason_to_edit_the_file(site):
+    site.file.with_name("admin.password").write_text("another long password\n")
+    assert "rejected the password" in run("user dir --remove old").err
+    assert "old " in site.file.read_text()
+
+
+def test_cluster_with_an_older_member_keeps_its_files_and_refuses_roles(
+    site, monkeypatch
+):
+    monkeypatch.setattr(VersionGate, "allows", lambda *_: False)
+    assert "Copy dir" in run("user dir app read").err
+    for line in ("user dir b deny:a", "user dir b admin", "role a read --secure dir"):
+        assert "requires every member to run hraftd 3.0.0" in run(line).err
+    assert len(succeed("user dir --list").splitlines()) == 2
+
+
+@pytest.mark.parametrize("is_own", [True, False], ids=["lost response", "rival"])
+def test_conflict_is_resolved_without_repeating_or_losing_a_change(
+    site, monkeypatch, is_own
+):
+    put = places._Cluster._put
+
+    def put_after_another(cluster, version, text):
+        monkeypatch.setattr(places._Cluster, "_put", put)
+        if is_own:
+            put(cluster, version, text)
+        else:
+            succeed("user --cluster --secure dir rival")
+        with pytest.raises(PreconditionFailed) as conflict:
+            put(cluster, version, text)
+        raise conflict.value
+
+    monkeypatch.setattr(places._Cluster, "_put", put_after_another)
+    assert site.knows(succeed("user dir app"))
+    names = [line.split()[0] for line in succeed("user dir --list").splitlines()]
+    assert names == (["old", "app"] if is_own else ["old", "rival", "app"])
