@@ -207,6 +207,7 @@ def build_node(
             max_connections=max_clients,
             measures_process=system.measures_process,
             urls=ports.urls,
+            data_dir=settings.data_dir,
         ),
         peers=links,
         members=MemberQueries(reactor, ports.access),

@@ -46,6 +46,7 @@ DEFAULT_OPTIONS: dict[str, Any] = {
     "max_connections": None,
     "measures_process": True,
     "urls": None,
+    "data_dir": None,
 }
 
 

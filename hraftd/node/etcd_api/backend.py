@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import msgspec
@@ -9,11 +10,15 @@ import msgspec
 from hraftd.node.etcd_api import wire
 from hraftd.node.etcd_api.execution import EtcdRequests
 from hraftd.node.etcd_api.old_data.minimum_revision import raise_revision
+from hraftd.node.etcd_api.rights import allows
 from hraftd.node.etcd_api.waiters import Waiters
 from hraftd.node.gateway.etcd.roster import numeric_id
-from hraftd.node.kv.etcd.layout import COMPACTED, compacted_revision
+from hraftd.node.kv.etcd.errors import revision_compacted
+from hraftd.node.kv.etcd.layout import COMPACTED, compacted_revision, span_of
 from hraftd.node.kv.etcd.resuming import SharedWalks
 from hraftd.node.kv.etcd.revisions import FIRST
+from hraftd.server.requests.error_codes import ErrorCode
+from hraftd.server.requests.refusals import unavailable
 
 if TYPE_CHECKING:
     from twisted.internet.defer import Deferred
@@ -23,6 +28,7 @@ if TYPE_CHECKING:
     from hraftd.node.kv.etcd.requests import WriteRequest
     from hraftd.node.web.any_request import AnyRequest
     from hraftd.node.web.context import SiteContext
+    from hraftd.security.users import User
 
 
 class Backend:
@@ -70,6 +76,30 @@ class Backend:
         """Identify a request's user again after a wait, or raise ``Refusal``."""
         if (permissions := self.access.permissions) is not None:
             permissions.check(request)
+
+    def readable_since(self, user: User | None, key: bytes, range_end: bytes) -> int:
+        """
+        Return the index since which a user has had the right to read a range.
+
+        :raises Refusal: a 503, if this node has to catch up to find out.
+        """
+        if (rights := self.access.rights_history) is None:
+            return 0
+        covers = partial(allows, key=key, range_end=range_end, is_write=False)
+        if (since := rights.since(user, covers)) is None:
+            message = "this node has not caught up since it read its users; try again"
+            raise unavailable(ErrorCode.STALE, message)
+        return since
+
+    def check_revision(
+        self, user: User | None, key: bytes, range_end: bytes, revision: int
+    ) -> None:
+        """Count a revision as compacted if it has values that a user must not see."""
+        if revision > 0 and (since := self.readable_since(user, key, range_end)):
+            self.watchers.complete_after()
+            prefix = span_of(key, range_end).prefix
+            if not self.store.history.is_unchanged(prefix, revision, since):
+                raise revision_compacted()
 
     def raise_revision(self) -> None:
         """Make the revision rise soon, without changing a key."""

@@ -65,6 +65,7 @@ class ClusterService:
     async def _hash(self, request: AnyRequest, fields: wire.Hash) -> Answer:
         # A hash would confirm a guess at any value.
         require_everything(request.as_user)
+        self._backend.check_revision(request.as_user, b"\0", b"\0", fields.revision)
         value, latest = await hash_keys(self._backend.requests, fields.revision)
         response = omit_defaults(
             compact_revision=self._backend.oldest_revision or -1,

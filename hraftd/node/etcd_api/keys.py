@@ -225,6 +225,8 @@ class KeyService:
                 require(user, part.key, range_end, is_write=True)
             if reads:
                 require(user, part.key, range_end, is_write=False)
+            if isinstance(part, Range) and part.revision:
+                self._backend.check_revision(user, part.key, range_end, part.revision)
         return is_write
 
     async def _compact(self, request: AnyRequest, fields: wire.Compaction) -> Answer:

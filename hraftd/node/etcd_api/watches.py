@@ -76,20 +76,26 @@ class WatchService:
         require(request.as_user, key, range_end, is_write=False)
         if range_end not in (b"", b"\0") and range_end <= key:
             return False
-        check = partial(self._check_can_watch, create, is_shared=is_shared)
+        check = partial(self._check_can_watch, request, create, is_shared=is_shared)
         # Patroni does not pause after a refused watch, so the node has to.
         await self._backend.requests.until_passes(check)
         # The user's rights may have changed during these waits.
         self._backend.check_again(request)
         require(request.as_user, key, range_end, is_write=False)
-        request.may_continue = partial(
-            allows, key=key, range_end=range_end, is_write=False
+        covers = partial(allows, key=key, range_end=range_end, is_write=False)
+        rights = self._backend.access.rights_history
+        request.may_continue = (
+            covers if rights is None else rights.without_break(covers)
         )
         return True
 
-    def _check_can_watch(self, create: wire.WatchCreation, *, is_shared: bool) -> None:
+    def _check_can_watch(
+        self, request: AnyRequest, create: wire.WatchCreation, *, is_shared: bool
+    ) -> None:
         self._backend.watchers.check_capacity(is_shared=is_shared)
         self._backend.watchers.check_not_cut_off()
+        # The watcher asks again, when it is too late to wait.
+        self._backend.readable_since(request.as_user, create.key, create.range_end)
         if not create.start_revision and self._server.health.staleness is None:
             # The watch would report the old entries of the log as new events.
             raise unavailable(

@@ -57,9 +57,11 @@ class EtcdWatcher(Watcher):
         "_events",
         "_filters",
         "_forgotten",
+        "_is_start_readable",
         "_missed",
         "_rebuilt",
         "_search",
+        "_since",
         "_span",
         "_start",
         "_undo",
@@ -103,10 +105,20 @@ class EtcdWatcher(Watcher):
         self._wants_progress = fields.progress_notify
         enable_client_keepalive(request.channel.transport)
         self._span = span_of(fields.key, fields.range_end)
+        #: The index since which the user has had the right to read the range.
+        self._since = backend.readable_since(
+            request.as_user, fields.key, fields.range_end
+        )
+        #: Whether the range was the same then as at the watch's first revision.
+        self._is_start_readable = 0 < self._start <= self._since and (
+            store.history.is_unchanged(self._span.prefix, self._start, self._since)
+        )
         options = fields.prev_kv, fields.fragment, *sorted(self._filters)
         likeness = type(self), fields.key, fields.range_end, *options
         # No key changes at the first revision, where an empty store's watches resume.
         after = max(self._start - 1, FIRST) if self._start else watchers.applied
+        if after < self._since:
+            likeness += (self._since, self._start)
         super().__init__(watchers, request, self._span.prefix, after, likeness)
         if 0 < self._start < backend.compacted:
             self._forgotten = backend.compacted - 1
@@ -279,16 +291,32 @@ class EtcdWatcher(Watcher):
             is_watched = is_shown and (is_prefix or name in span)
             if is_watched and excluding_filter not in self._filters:
                 try:
-                    before = self._before(index, name, record) if has_previous else None
+                    before = None
+                    if index <= self._since:
+                        self._check_early_event(index, name, record)
+                    elif has_previous:
+                        before = self._before(index, name, record)
                 except Forgotten:
                     # An event without its previous value would look like a creation.
-                    self._forgotten = index
+                    self._forgotten = max(
+                        index, min(self._since, self._backend.revision)
+                    )
                     self.miss()
                     break
                 self._events.append(self.encode_event(index, name, record, before))
             if is_last and self._events:
                 events, self._events = self._events, []
                 yield index, events
+
+    def _check_early_event(self, index: int, name: str, record: bytes | None) -> None:
+        """
+        Raise ``Forgotten`` unless the user may see a change from before their right.
+
+        Clients start at a revision that they have read, whose values may be that old.
+        """
+        is_current = self._backend.store.record(name) == record
+        if index != self._start or not (self._is_start_readable or is_current):
+            raise Forgotten
 
     def _before(self, index: int, name: str, record: bytes | None) -> bytes | None:
         """Return what a change has replaced."""

@@ -325,6 +325,23 @@ class History:
             self.complete_after(applied)
         return self.revisions.current(applied)
 
+    def is_unchanged(self, prefix: str, after: int, until: int) -> bool:
+        """
+        Return whether it is certain that no key with a prefix changed in a period.
+
+        :param after: the index before the period; call :meth:`complete_after` first.
+        """
+        if after >= until:
+            return True
+        is_etcd = prefix.startswith(KEYS)
+        start = self.revisions.complete_after if is_etcd else self._complete_after
+        if start is None or after < start:
+            return False
+        position = self.position_after(after)
+        length = self.position_after(until) - position
+        found, _ = self.read(position, prefix, after, length, 1)
+        return all(change[0] > until for change, _ in found)
+
     def position_after(self, index: int) -> int:
         """Return the history position of the first change after an index."""
         later = bisect_right(self._parts, index, key=itemgetter(1))

@@ -7,6 +7,7 @@ The first page of a partial listing is served here too, since it can take severa
 from __future__ import annotations
 
 from functools import partial
+from operator import methodcaller
 from typing import TYPE_CHECKING
 
 from twisted.internet.defer import succeed
@@ -27,6 +28,7 @@ if TYPE_CHECKING:
 
     from hraftd.node.gateway.gateway import Gateway
     from hraftd.node.gateway.reads import Freshness
+    from hraftd.node.web.access.control import AccessControl
     from hraftd.node.web.connections.backpressure import Output
     from hraftd.node.web.connections.request import Request
     from hraftd.node.web.parsing.target import Page
@@ -38,17 +40,23 @@ _FORGOTTEN = (
     "changed too long ago, or after a restart or a restore; list the keys again, "
     "without long pauses"
 )
+_BEFORE_RIGHT = "the user got the right to these keys after that index; list them again"
 
 
 class EarlierPages:
     """Serves the pages that name their index."""
 
     def __init__(
-        self, gateway: Gateway, server: RaftServer, clock: IReactorTime
+        self,
+        gateway: Gateway,
+        server: RaftServer,
+        clock: IReactorTime,
+        access: AccessControl,
     ) -> None:
         self._gateway = gateway
         self._server = server
         self._clock = clock
+        self._rights_history = access.rights_history
         self._listings = Listings(gateway.store, lambda: gateway.applied_index)
 
     async def respond(
@@ -70,6 +78,7 @@ class EarlierPages:
             index = gateway.applied_index if page.at is None else page.at
             if index > gateway.applied_index or page.cluster not in (None, cluster):
                 raise Refusal(ErrorCode.UNKNOWN_INDEX, _UNKNOWN_INDEX)
+            self._check_right(request, page.prefix, index)
             after = page.after or ""
             skip = left_out = None
             if request.as_user is not None and accepts_part(request):
@@ -93,3 +102,10 @@ class EarlierPages:
             return await read(has_room=False)
         size = gateway.tuning.listing_bytes
         return await output.build(size, partial(read, has_room=True))
+
+    def _check_right(self, request: Request, prefix: str, index: int) -> None:
+        """Refuse a state whose keys have changed before the user could read them."""
+        rights = self._rights_history
+        covers = methodcaller("may_read_all", prefix)
+        if rights is not None and rights.hides(request.as_user, covers, prefix, index):
+            raise Refusal(ErrorCode.COMPACTED, _BEFORE_RIGHT)

@@ -132,7 +132,10 @@ class Root(Resource):
             keys,
             calls,
             WatchAPI(
-                gateway, server, Heartbeats(context.watchers, server, context.clock)
+                gateway,
+                server,
+                Heartbeats(context.watchers, server, context.clock),
+                context.access,
             ),
             ClusterAPI(context),
             UsersAPI(users, gateway),

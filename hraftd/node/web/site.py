@@ -44,6 +44,7 @@ if TYPE_CHECKING:
         Mapping,
         Sequence,
     )
+    from pathlib import Path
 
     from prometheus_client.metrics_core import Metric
     from twisted.internet.interfaces import IAddress, IReactorTime
@@ -124,6 +125,8 @@ class SiteOptions:
     measures_process: bool
     #: How the members are reached; ``None`` unless they were started with etcd's flags.
     urls: Urls | None
+    #: The node's data directory; ``None`` if it keeps its data in memory.
+    data_dir: Path | None
     #: Whether to bypass twisted.web, for speed, when a request reads or writes keys and
     #: uses no unusual HTTP features. The responses are the same either way.
     fast_path: bool = True
@@ -184,7 +187,13 @@ class HttpSite(HTTPFactory):
         self._warnings = warnings
         self._origin_checks = OriginChecks(server, options.allowed_origins)
         self._access = AccessControl(
-            gateway, server, reactor, security, _has_route, self._forget_logins
+            gateway,
+            server,
+            reactor,
+            security,
+            _has_route,
+            self._forget_logins,
+            options.data_dir,
         )
         limits = gateway.limits
         self._watchers = Watchers(

@@ -5,11 +5,13 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING
 
+from hraftd.common.markers import MarkerFile
 from hraftd.node.web.access.hashing_queue import HashingQueue
 from hraftd.server.requests.refusals import Refusal
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Coroutine, Sequence
+    from pathlib import Path
     from typing import Any
 
     from twisted.internet.interfaces import IReactorTime
@@ -19,6 +21,7 @@ if TYPE_CHECKING:
     from hraftd.node.web.access.authentication import UserSource
     from hraftd.node.web.access.file_users import FileUsers
     from hraftd.node.web.access.permissions import Permissions
+    from hraftd.node.web.access.rights_history import RightsHistory
     from hraftd.node.web.any_request import AnyRequest
     from hraftd.security.credentials import NodeSecurity
     from hraftd.server.raft_server import RaftServer
@@ -36,6 +39,7 @@ class AccessControl:
         users.
     :ivar file_users: the users of a secure cluster; ``None`` on any other cluster.
     :ivar is_current: returns whether a user still exists, and has the same rights.
+    :ivar rights_history: since when the ``file_users`` have had their rights.
     :ivar hashing: hashes the passwords of etcd's users.
     """
 
@@ -47,6 +51,7 @@ class AccessControl:
         security: NodeSecurity | None,
         has_route: Callable[[bytes, Sequence[bytes | str]], bool],
         on_throttling: Callable[[], object],
+        data_dir: Path | None,
     ) -> None:
         """
         Start with the users of ``security``, or without any users.
@@ -61,11 +66,17 @@ class AccessControl:
         self.hashing = HashingQueue(clock)
         self.permissions: Permissions | None = None
         self.file_users: FileUsers | None = None
+        self.rights_history: RightsHistory | None = None
         if security is not None:
             from hraftd.node.web.access.file_users import FileUsers
+            from hraftd.node.web.access.rights_history import RightsHistory
 
             self.file_users = FileUsers(security, gateway, server, clock, on_throttling)
             self._enforce(self.file_users)
+            marker = MarkerFile(data_dir, "rights")
+            self.rights_history = RightsHistory(
+                security, gateway, server, clock, marker
+            )
 
     def check(
         self, request: AnyRequest

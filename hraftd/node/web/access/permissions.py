@@ -150,10 +150,9 @@ class Permissions:
                 prefix = ""
                 if first != b"backup":
                     prefix = query(request, LISTS).get("prefix", "")
-                if first == b"key" and accepts_part(request):
+                is_allowed = user.may_read_all(prefix)
+                if not is_allowed and first == b"key" and accepts_part(request):
                     is_allowed = not ReadablePart(user.rights.own_api, prefix).is_empty
-                else:
-                    is_allowed = user.may_read_all(prefix)
                 if not is_allowed:
                     raise _prefix_refusal(request, user, "read", prefix)
             case b"DELETE", b"key":

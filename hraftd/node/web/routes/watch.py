@@ -10,7 +10,10 @@ the leader.
 
 from __future__ import annotations
 
+from operator import methodcaller
 from typing import TYPE_CHECKING
+
+from twisted.internet.defer import Deferred
 
 from hraftd.common.parsing import ReadLevel
 from hraftd.node.gateway import availability
@@ -26,9 +29,8 @@ from hraftd.server.requests.error_codes import ErrorCode
 from hraftd.server.requests.refusals import Refusal, invalid
 
 if TYPE_CHECKING:
-    from twisted.internet.defer import Deferred
-
     from hraftd.node.gateway.gateway import Gateway
+    from hraftd.node.web.access.control import AccessControl
     from hraftd.node.web.connections.request import Request
     from hraftd.node.web.watching.heartbeats import Heartbeats
     from hraftd.server.raft_server import RaftServer
@@ -44,6 +46,8 @@ _HEARTBEAT = b"Hraftd-Heartbeat"
 #: The error for an index that belongs to another cluster or was never issued.
 _UNKNOWN_INDEX = "that index is unknown to this cluster; list the keys again"
 
+_BEFORE_RIGHT = "the user got the right to these keys later; list the keys again"
+
 
 class WatchAPI:
     """The route ``/watch``."""
@@ -51,7 +55,11 @@ class WatchAPI:
     app = new_app()
 
     def __init__(
-        self, gateway: Gateway, server: RaftServer, heartbeats: Heartbeats
+        self,
+        gateway: Gateway,
+        server: RaftServer,
+        heartbeats: Heartbeats,
+        access: AccessControl,
     ) -> None:
         """
         Set up the route, which serves watches from this node's change history.
@@ -61,6 +69,7 @@ class WatchAPI:
         self._limits = gateway.limits
         self._until_fresh = gateway.until_fresh
         self._server = server
+        self._rights_history = access.rights_history
         self._heartbeats = heartbeats
         self.watchers = heartbeats.watchers
 
@@ -79,6 +88,17 @@ class WatchAPI:
         self.watchers.check_capacity()
         if request.getHeader(_CLUSTER) not in (None, self._cluster):
             raise self._gone(ErrorCode.UNKNOWN_INDEX, _UNKNOWN_INDEX)
+        rights = self._rights_history
+        covers = methodcaller("may_read_all", prefix)
+        since = 0
+        if rights is not None:
+            if (index := rights.since(request.as_user, covers)) is None:
+                known = rights.until_known(request.as_user, covers)
+                return Deferred.fromCoroutine(known).addCallback(
+                    lambda _: self.watch(request)
+                )
+            since = index
+            request.may_continue = rights.without_break(covers)
         if after is None:
             # Otherwise old changes that this node has yet to apply would look new.
             availability.require(self._server, Need.LOCAL_READ)
@@ -87,11 +107,19 @@ class WatchAPI:
         elif after > self.watchers.applied:
             # This node is behind, or the index belongs to another cluster.
             fresh = self._until_fresh(Consistency(ReadLevel.LINEARIZABLE))
-            return fresh.addCallback(lambda _: self._begin(request, prefix, after))
-        return self._begin(request, prefix, after)
+            return fresh.addCallback(
+                lambda _: self._begin(request, prefix, after, since)
+            )
+        return self._begin(request, prefix, after, since)
 
-    def _begin(self, request: Request, prefix: str, after: int) -> Stream | bytes:
-        if after < self.watchers.complete_after():
+    def _begin(
+        self, request: Request, prefix: str, after: int, since: int
+    ) -> Stream | bytes:
+        """:param since: the index since which the user may read the prefix."""
+        start = max(after, self.watchers.complete_after())
+        if not self.watchers.history.is_unchanged(prefix, start, since):
+            raise Refusal(ErrorCode.COMPACTED, _BEFORE_RIGHT, first=since + 1)
+        if after < start:
             raise self._gone(ErrorCode.COMPACTED, MISSED)
         if after > self.watchers.applied:
             raise self._gone(ErrorCode.UNKNOWN_INDEX, _UNKNOWN_INDEX)

@@ -1,0 +1,253 @@
+"""No user sees a value that was replaced before they had the right to read it."""
+
+import json
+from itertools import count
+from random import Random
+from unittest.mock import patch
+
+import pytest
+from attrs import define, field
+
+from hraftd.node.gateway.forwarding import OnFollower
+from hraftd.node.kv.commands import SetUsers
+from hraftd.node.kv.users import StoredUsers
+from hraftd.node.web.access import rights_history
+from hraftd.security.credentials import NodeSecurity
+from hraftd.security.directory import make_directory
+from hraftd.security.users import basic_authorization, user_line
+from hraftd.server.raft_server import RaftServer
+from tests.etcd_api import b64, kv
+from tests.tools.servers import member
+from tests.tools.site_cluster import SiteCluster
+from tests.tools.sites import build_gateway, build_site
+from tests.web.secure import SECRET, SecureNodes, request
+
+
+@define(eq=False, kw_only=True)
+class SecureCluster(SiteCluster):
+    """Its nodes share a security directory, and have the user ``u`` at most."""
+
+    directory: object
+    securities: dict = field(factory=dict)
+    gateways: dict = field(factory=dict)
+
+    def serve(self, name):
+        secure = self.directory / "secure"
+        if not secure.exists():
+            make_directory(secure)
+            (secure / "admin.password").write_text(f"admin{SECRET}\n")
+        (self.directory / name).mkdir(exist_ok=True)
+        server, clock = self.group.servers[name], self.group.clock
+        self.securities[name] = NodeSecurity(secure, [], clock)
+        self.gateways[name] = build_gateway(server, self.group.stores[name], clock)
+        self.network.sites[member(name).http] = build_site(
+            self.gateways[name],
+            server,
+            clock,
+            security=self.securities[name],
+            data_dir=self.directory / name,
+        )
+
+    def restart(self, name):
+        # As in a node, the site exists before the server applies its log.
+        with patch.object(RaftServer, "startService"):
+            server = self.group.start(name)
+        self.serve(name)
+        server.startService()
+        self.elect()
+        self.catch_up()
+
+    def call(self, name, line, user="u", body=None):
+        header = basic_authorization(f"{user}:{user}{SECRET}").decode()
+        return self.ask(name, *line.split(), body, {"Authorization": header})
+
+    def put(self, key, value):
+        answer = self.call("a", f"PUT /key/{key}?forward", "admin", value.encode())
+        return answer.json["index"]
+
+    def write_file(self, text, readers="abc"):
+        (self.directory / "secure" / "users").write_text(f"# users\n{text}")
+        for security in map(self.securities.get, readers * 2):
+            security._apply(security._read())
+        self.group.ticks(8)
+
+    def set_users(self, text):
+        file = (self.directory / "secure" / "users").read_text()
+        revision = self.group.stores["a"].users_revision + 1
+        command = SetUsers(StoredUsers(revision, text, "admin", file))
+        writing = self.gateways["a"].write(command, OnFollower.FORWARD)
+        self.group.until(lambda: writing.called)
+        self.catch_up()
+
+
+def users_with(*rights, password=f"u{SECRET}"):
+    return f"{user_line('u', password, rights)}\n" if rights else ""
+
+
+@pytest.mark.parametrize("adopts_at", [0, 20, 99])
+def test_past_values_follow_the_judge(tmp_path, adopts_at):
+    """The judge knows for each value whether the user could ever have read it."""
+    rng = Random(adopts_at)
+    cluster = SecureCluster(directory=tmp_path)
+    choices = [(), ("read:x",), ("read:y",), ("read",), ("read", "deny:x")]
+    readable = dict(zip(choices, ["", "x", "y", "xy", "y"], strict=True))
+    rights = ()
+    #: For each key: the index of each value, and whether it was current with the right.
+    values = {key: [[cluster.put(key, "v"), False]] for key in "xy"}
+    #: For each key, the first index that was written with the present right.
+    granted = {}
+    seen = set()
+    for step in range(45):
+        roll = rng.random()
+        if roll < 0.3:
+            rights = rng.choice(choices)
+            change = cluster.write_file if step < adopts_at else cluster.set_users
+            change(users_with(*rights))
+            granted = {it: granted[it] for it in readable[rights] if it in granted}
+        elif roll < 0.4:
+            cluster.restart(rng.choice("abc"))
+        else:
+            key = rng.choice("xy")
+            values[key].append([cluster.put(key, "v"), False])
+            if key in readable[rights]:
+                granted.setdefault(key, values[key][-1][0])
+        for key in readable[rights]:
+            values[key][-1][1] = True
+            name = rng.choice("abc")
+            place = rng.randrange(len(values[key]))
+            index, was_readable = values[key][place]
+            page = cluster.call(name, f"GET /key?prefix={key}&at={index}")
+            watch = cluster.call(name, f"HEAD /watch?prefix={key}&after={index}")
+            codes = page.code, watch.code
+            if index >= granted.get(key, index + 1):
+                assert codes == (200, 200)
+            assert page.code == 410 or was_readable
+            assert watch.code == 410 or all(it[1] for it in values[key][place + 1 :])
+            seen.update(codes)
+    assert seen == {200, 410}
+
+
+def test_node_that_lags_when_it_reads_its_file_catches_up_first(tmp_path):
+    cluster = SecureCluster(directory=tmp_path)
+    cluster.group.cut("c")
+    secret = cluster.put("k", "secret")
+    cluster.put("k", "public")
+    cluster.write_file(users_with("read"))
+    assert cluster.call("c", "HEAD /watch?after=0").code == 503
+    cluster.group.heal()
+    cluster.elect()
+    cluster.catch_up()
+    assert cluster.call("c", f"GET /key?at={secret}").code == 410
+    first = cluster.call("c", "GET /watch?after=0").json["first"]
+    assert first > secret + 1
+    assert cluster.call("c", f"HEAD /watch?after={first - 1}").code == 200
+
+
+@pytest.mark.parametrize("content", [None, b"", b"\xff", b'{"format": 2}'])
+def test_users_count_as_new_without_the_marker(tmp_path, content):
+    cluster = SecureCluster(directory=tmp_path)
+    secret = cluster.put("k", "secret")
+    cluster.put("k", "public")
+    cluster.write_file(users_with("read"))
+    marker = tmp_path / "c" / "hraftd.sqlite3-rights"
+    marker.unlink()
+    if content is not None:
+        marker.write_bytes(content)
+    cluster.restart("c")
+    assert cluster.call("c", f"GET /key?at={secret}").code == 410
+
+
+def test_new_password_keeps_the_past_but_a_namesake_does_not(tmp_path):
+    cluster = SecureCluster(directory=tmp_path)
+    old = users_with("read", password="old")
+    for between, code in (old + users_with("read"), 200), (old, 410):
+        cluster.set_users(old)
+        index = cluster.put("k", "first")
+        cluster.put("k", "second")
+        cluster.set_users(between)
+        cluster.set_users(users_with("read"))
+        assert cluster.call("b", f"GET /key?at={index}").code == code
+
+
+def test_only_the_latest_changes_are_kept(monkeypatch):
+    monkeypatch.setattr(rights_history, "_KEPT", 3)
+    nodes = SecureNodes(u="read:k")
+    index = nodes.ask("PUT /key/k", "admin", "v").json["index"]
+    for number in count():
+        nodes.directory.change(u=f"read:k read:{number}")
+        if nodes.ask(f"GET /key?prefix=k&at={index}", "u").code == 410:
+            break
+        assert number < 3
+    assert number == 2
+
+
+class Etcd:
+    """A node whose key ``k`` had two values before the user ``u`` existed."""
+
+    def __init__(self):
+        self.nodes = SecureNodes()
+        self.secret = self.put("secret")
+        self.public = self.put("public")
+        self.call("admin", "PUT /key/own")
+        self.nodes.directory.change(u="read")
+
+    def call(self, user, line, **fields):
+        connection, _ = self.nodes.connect()
+        return connection.send(request(line, user, json.dumps(fields))).decode()
+
+    def put(self, value):
+        sent = self.call("admin", "POST /v3/kv/put", **kv("k", value))
+        return int(json.loads(sent.partition("\r\n\r\n")[2])["header"]["revision"])
+
+    def watch(self, revision, user="u"):
+        fields = {"key": b64("k"), "start_revision": revision, "prev_kv": True}
+        return self.call(user, "POST /v3/watch", create_request=fields)
+
+
+def test_earlier_revision_of_etcd_counts_as_compacted():
+    etcd = Etcd()
+    etcd.put("later")
+    for revision, is_shown in (etcd.secret, False), (etcd.public, True):
+        read = {"key": b64("k"), "revision": revision}
+        for method, fields in (
+            ("kv/range", read),
+            ("kv/txn", {"success": [{"request_range": read}]}),
+            ("maintenance/hashkv", {"revision": revision}),
+        ):
+            sent = etcd.call("u", f"POST /v3/{method}", **fields)
+            assert sent.startswith("HTTP/1.1 200") == is_shown
+            assert ("has been compacted" in sent) != is_shown
+
+
+def test_watch_of_etcd_starts_at_the_revision_that_a_new_user_has_read():
+    etcd = Etcd()
+    etcd.put("later")
+    assert b64("secret") in etcd.watch(etcd.public, "admin")
+    for revision in 1, etcd.secret:
+        sent = etcd.watch(revision)
+        assert "compact_revision" in sent
+        assert b64("secret") not in sent
+    for revision in etcd.public, etcd.public + 1:
+        sent = etcd.watch(revision)
+        assert "compact_revision" not in sent
+        assert b64("secret") not in sent
+        assert b64("public") in sent
+        assert b64("later") in sent
+
+
+@pytest.mark.parametrize(
+    ("line", "body"),
+    [
+        ("GET /watch", ""),
+        ("POST /v3/watch", json.dumps({"create_request": {"key": b64("k")}})),
+    ],
+)
+@pytest.mark.parametrize(("between", "ends"), [("read write:x", False), ("", True)])
+def test_watch_ends_even_if_its_right_returns_at_once(line, body, between, ends):
+    nodes = SecureNodes(u="read")
+    connection, _ = nodes.connect()
+    assert connection.send(request(line, "u", body)).startswith(b"HTTP/1.1 200")
+    nodes.directory.change(u=between)
+    nodes.directory.change(u="read")
+    connection.node.clock.pump([0.025] * 5)
+    assert connection.transport.disconnecting == ends
