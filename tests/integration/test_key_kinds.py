@@ -31,7 +31,7 @@ list       value   value  mark   mark   mark   mark    record  record value   va
 watch      value   value  mark   mark   mark   mark    record  record value   value
 history    value   value  mark   mark   mark   mark    record  record value   value
 mirror     value   value  value  value  value  value   record  record value   value
-page       value   value  value  value  value  value   record  record value   value
+page       value   value  mark   mark   mark   mark    value   value  value   value
 backup     value   value  mark   mark   mark   mark    record  record value   value
 export     value   -      -      -      -      -       record  -      value   value
 run        value   value  -      -      -      value   value   value  -       value
@@ -315,9 +315,15 @@ def test_restore(own_store):
 def test_page(store, new_page):
     page = new_page(f"http://{store.node.http}/")
     page.get_by_role("button", name="k/plain", exact=True).wait_for()
-    values = {}
+    shown = {}
     for key in KEYS.values():
-        page.get_by_role("button", name=key, exact=True).click()
-        values[key] = page.get_by_label("Value", exact=True).input_value()
+        name = key.removeprefix("etcd/key/")
+        button = page.get_by_role("button", name=name, exact=True)
+        label = button.evaluate("(button) => button.nextSibling.textContent")
+        assert label.startswith("etcd") == (name != key)
+        button.click()
+        value = page.get_by_label("Value", exact=True)
+        assert value.is_editable() == (not label)
+        shown[key] = value.input_value(), label if label and name == key else None
         page.keyboard.press("Escape")
-    assert store.describe(unmarked(values)) == EXPECTED["page"]
+    assert store.describe(shown) == EXPECTED["page"]

@@ -13,6 +13,7 @@ from tests.tools.nodes import ProcessCluster
 from tests.tools.processes import command, until
 
 from .conftest import check_appearance
+from .editing import WRITES, is_saved, press, rows, save, says, sign_in
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -21,8 +22,6 @@ if TYPE_CHECKING:
     from tests.tools.nodes import NodeProcess
 
 pytestmark = pytest.mark.release
-
-WRITES = "**/txn?forward"
 
 
 @pytest.fixture(scope="module")
@@ -49,26 +48,6 @@ def stored(node: NodeProcess, prefix: str) -> dict[str, str]:
     return {pair["key"]: pair["value"] for pair in keys}
 
 
-def press(page: Any, *names: str) -> None:
-    for name in names:
-        page.get_by_role("button", name=name, exact=True).click()
-
-
-def save(page: Any, value: str | None = None) -> None:
-    if value is not None:
-        page.get_by_label("Value", exact=True).fill(value)
-    press(page, "Save …", "Yes, save it")
-
-
-def says(page: Any, words: str, where: str = "#editor") -> None:
-    page.locator(where, has_text=words).wait_for()
-
-
-def is_saved(page: Any) -> None:
-    page.locator("#editor").wait_for(state="hidden")
-    says(page, ": saved.", "#keys")
-
-
 def test_names_that_look_alike_are_told_apart_and_edited_exactly(search, node) -> None:
     names = {
         "w/a\nb": r"w/a\nb",
@@ -79,6 +58,7 @@ def test_names_that_look_alike_are_told_apart_and_edited_exactly(search, node) -
         "w/a\N{NO-BREAK SPACE}b": r"w/a\u{a0}b",
         "w/a\N{ZERO WIDTH SPACE}b": r"w/a\u{200b}b",
         "w/ab ": "w/ab␣",
+        "w/👩\N{ZWJ}💻": "w/👩\N{ZWJ}💻",
     }
     expected = dict.fromkeys(names, "old")
     node.set(**expected)
@@ -89,6 +69,12 @@ def test_names_that_look_alike_are_told_apart_and_edited_exactly(search, node) -
         is_saved(page)
         expected[key] = "new"
         assert stored(node, "w/") == expected
+    # A name can be searched for as it is displayed.
+    for key, shown in names.items():
+        page.get_by_label("Keys that begin with").fill(shown)
+        count = sum(other.startswith(key) for other in names)
+        until(lambda: [len(rows(page)), rows(page)[0][0]] == [count, shown], shown)  # noqa: B023
+    page.get_by_label("Keys that begin with").fill("w/")
     press(page, r"w/a\nb")
     page.get_by_role("button", name="Delete …").dblclick()
     says(page, r"Delete w/a\nb on all nodes?")
@@ -144,6 +130,27 @@ def test_pasted_text_keeps_its_line_endings_and_enter_follows_them(
     save(page)
     is_saved(page)
     assert node.get("pasted") == text + "\r\n"
+    press(page, "New key")
+    page.get_by_label("Key", exact=True).press("Control+v")
+    says(page, "The pasted line breaks are gone")
+
+
+def test_moved_lines_keep_their_endings_and_escape_asks_first(search, node) -> None:
+    node.set(moved="a\r\nb\nc\r\n")
+    page = search("moved")
+    press(page, "moved")
+    whole = "Control+a", "Control+c", "Control+v"
+    first_line = "Control+Home", "Shift+ArrowDown", "Control+x"
+    for key in (*whole, *first_line, "Control+End", "Control+v", "Escape"):
+        page.keyboard.press(key)
+    says(page, "Press Escape again")
+    save(page)
+    is_saved(page)
+    assert node.get("moved") == "b\nc\r\na\r\n"
+    press(page, "moved")
+    for key in ("x", "Escape", "Escape"):
+        page.keyboard.press(key)
+    page.locator("#editor").wait_for(state="hidden")
 
 
 def test_new_key_is_refused_if_its_name_is_taken_or_too_long(search, node) -> None:
@@ -185,6 +192,21 @@ def test_pages_lead_through_all_keys_and_back(search, node) -> None:
     says(page, "Page 2", "#keys")
     press(page, "Previous")
     buttons.first.filter(has_text=names[0]).wait_for()
+
+
+@pytest.mark.parametrize("count", [1000, 1001, 2100])
+def test_last_page_is_one_click_away(search, node, count: int) -> None:
+    names = [f"many{count}/{number:04}" for number in range(count)]
+    for start in range(0, count, 500):
+        node.set(**dict.fromkeys(names[start : start + 500], "v"))
+    page = search(f"many{count}/")
+    page.get_by_role("button", name=names[0]).wait_for()
+    press(page, "Last", names[-1])
+    assert [name for name, *_ in rows(page)] == names[(count - 1) // 100 * 100 :]
+    assert page.inner_text("#keys output") == f"Page {(count + 99) // 100}"
+    save(page, "low")
+    is_saved(page)
+    assert page.locator("#keys > .outcome").bounding_box()["y"] >= 0
 
 
 @pytest.mark.parametrize("is_conflict", [False, True])
@@ -231,6 +253,20 @@ def test_saving_again_after_an_unknown_outcome_succeeds(
     save(page, second)
     is_saved(page)
     assert node.get("doubt") == second
+    page.complaints.clear()
+
+
+def test_retry_says_if_another_value_has_replaced_the_saved_one(search, node) -> None:
+    node.set(replaced="old")
+    page = search("replaced")
+    page.route(WRITES, lambda route: (route.fetch(), route.abort()), times=1)
+    press(page, "replaced")
+    save(page, "mine")
+    says(page, "Perhaps saved")
+    node.set(replaced="theirs")
+    save(page)
+    says(page, "replaced: saved, but it has changed again since.", "#keys")
+    assert node.get("replaced") == "theirs"
     page.complaints.clear()
 
 
@@ -290,11 +326,8 @@ def test_everything_of_a_user_goes_with_their_rights_or_their_session(
     page = new_page(f"https://{node.http}/", ignore_https_errors=True)
     prefix = page.get_by_label("Keys that begin with")
 
-    def sign_in(user: str) -> None:
-        name, password = user.split()[0].split(":")
-        page.get_by_label("Name").fill(name)
-        page.get_by_label("Password").fill(password)
-        press(page, "Sign in")
+    def begin(user: str) -> None:
+        sign_in(page, *user.split()[0].split(":"))
         says(page, "the keys that you may not read, outside 'hr/'.", "#keys")
         assert prefix.input_value() == ""
         prefix.fill("hr/salary")
@@ -304,7 +337,8 @@ def test_everything_of_a_user_goes_with_their_rights_or_their_session(
         texts = page.evaluate(f"[document.body.textContent, history.state, {fields}]")
         return "salary" not in str(texts) and "classified" not in str(texts)
 
-    sign_in(users[0])
+    begin(users[0])
+    assert f"--secure {secure}" in page.inner_text("#second pre")
     press(page, "New key")
     save(page, "classified")
     is_saved(page)
@@ -312,7 +346,7 @@ def test_everything_of_a_user_goes_with_their_rights_or_their_session(
     says(page, "Sign in to", "#verdict")
     assert has_no_trace()
 
-    sign_in(users[1])
+    begin(users[1])
     press(page, "hr/salary")
     hraftd("user", secure, "--set-rights", "bob", "read:hr/")
     says(page, "You may only read this key.")
@@ -323,8 +357,6 @@ def test_everything_of_a_user_goes_with_their_rights_or_their_session(
     )
     says(page, "Your access to the key that was open has ended.", "#keys")
     says(page, "begin with other/ and hr/", "#keys")
-    # The refusal quotes the search text until the next listing has been refused too.
-    says(page, "with the prefix 'hr/salary'", "#keys")
     prefix.fill("")
     says(page, "not read, outside 'hr/', 'other/' and under 'hr/s'.", "#keys")
     assert has_no_trace()

@@ -179,16 +179,20 @@ def test_instructions_for_adding_a_second_node_work(
     first = processes.start("node1")
     page = new_page(f"http://{first.http}/")
     page.locator("#second").wait_for()
-    second = processes.prepare("node2", folder="second")
-    typed = page.locator("#second pre").inner_text()
-    # The suggested ports follow the first node's, and another test may be using them.
-    ports = [int(port) for port in re.findall(r"addr localhost:(\d+)", typed)]
-    assert len({*ports, first.http_port, first.raft_port}) == 4
-    for option, free in (("--haddr", second.http), ("--raddr", second.raft)):
-        typed = re.sub(rf"{option} \S+", f"{option} {free}", typed)
-    second.line = [command("hraftd"), *typed.split()[1:]]
-    second.start()
-    page.locator("#members tr[data-node=node2]", has_text="follower").wait_for()
+    taken = {first.http_port, first.raft_port}
+    for name in ("node2", "node3"):
+        page.locator("#second pre", has_text=name).wait_for()
+        added = processes.prepare(name, folder=f"added-{name}")
+        typed = page.locator("#second pre").inner_text()
+        # The suggested ports follow the first node's, and another test may use them.
+        ports = {int(port) for port in re.findall(r"addr localhost:(\d+)", typed)}
+        assert len(ports - taken) == 2
+        for option, free in (("--haddr", added.http), ("--raddr", added.raft)):
+            typed = re.sub(rf"{option} \S+", f"{option} {free}", typed)
+        added.line = [command("hraftd"), *typed.split()[1:]]
+        added.start()
+        taken |= {added.http_port, added.raft_port}
+        page.locator(f"#members tr[data-node={name}]", has_text="follower").wait_for()
     page.locator("#second").wait_for(state="hidden")
 
 
@@ -227,7 +231,7 @@ def test_page_updates_after_a_failed_key_listing_or_a_member_address_change(
     status = {"kind": "status", "at": 1, "me": "a", "cluster": "c", "leader": "a"}
     status |= {"rates": {"writes": None, "latency": None}, "keys": 0, "index": 0}
     told = [
-        {**status, "members": [member("a", "a:1"), member("b", address)]}
+        {**status, "members": [member("a", node.http), member("b", address)]}
         for address in ("b:1", "b:2")
     ]
     body = "".join(f"data: {json.dumps(one)}\n\n" for one in told)

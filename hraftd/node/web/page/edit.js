@@ -1,5 +1,5 @@
 /** One edit of one key, from when the editor opens until its last response has arrived. It knows no DOM. */
-import { isInDoubt } from "./words.js";
+import { visible } from "./words.js";
 
 const LINE_ENDING = /\r\n?|\n/g;
 /** A key that is gone this many milliseconds before its deadline counts as expired, since clocks differ. */
@@ -21,8 +21,13 @@ class Draft {
   }
 
   get value() {
-    const endings = this.endings.values();
-    return this.text.replaceAll("\n", () => endings.next().value);
+    return this.slice(0);
+  }
+
+  /** Return a part of the text, with its line endings. */
+  slice(start, end) {
+    const endings = this.endings.slice(lineEndings(this.text.slice(0, start)).length).values();
+    return this.text.slice(start, end).replaceAll("\n", () => endings.next().value);
   }
 
   /** Apply a change that ends at `caret`. `pasted` is what it inserted, if that came from outside. */
@@ -52,12 +57,14 @@ export class Edit {
   /** What the last write led to, and the value that it found instead of the expected one. */
   outcome = "";
   theirs = null;
-  /** Earlier attempts that may have been carried out, although no response said so. */
-  doubts = [];
+  /** The key as the last write left it, with a `value` of null if it is deleted; null if it has changed since. */
+  written = null;
 
   /** Begin with a listed key, or with only a name for a new one. */
-  constructor(source, { key, value = "", index = null, expires }) {
-    Object.assign(this, { source, key, index, isNew: index === null, draft: new Draft(value) });
+  constructor(store, { key, value = "", index = null, expires, kind, name, lease }) {
+    Object.assign(this, { store, key, index, kind, name, lease, isNew: index === null });
+    // Bytes that are not text can only be shown.
+    this.draft = new Draft(value.isWellFormed() ? value : visible(value));
     this.setDeadline(expires);
   }
 
@@ -71,8 +78,8 @@ export class Edit {
   async refreshDeadline() {
     if (!this.index) return;
     // If the node cannot be read, the last known TTL has to do.
-    const { keys: [pair] } = await this.source.list(this.key, 1).catch(() => ({ keys: [] }));
-    if (pair?.key === this.key) this.setDeadline(pair.expires);
+    const pair = await this.store.get(this).catch(() => undefined);
+    if (pair) this.setDeadline(pair.expires);
   }
 
   /** Return the transaction that writes a value, or deletes the key for null, unless the key has changed. */
@@ -89,23 +96,24 @@ export class Edit {
   /** Carry out a write. Return null if it is done, or the reason why it is not. Throw if the request fails. */
   async write(value) {
     await this.refreshDeadline();
-    const { key } = this;
-    const body = this.transaction(value);
-    const retry = this.doubts.find((doubt) => JSON.stringify(doubt.body) === JSON.stringify(body));
-    const attempt = retry ?? { key, value, body, id: crypto.getRandomValues(new Uint32Array(4)).join("-") };
-    const { ran, results: [found] } = await this.source.transact(body, attempt.id).catch((error) => {
-      if (isInDoubt(error) && !retry) this.doubts.push(attempt);
-      throw error;
-    });
-    if (ran === "then") return null;
-    const isOwn = this.doubts.some((doubt) => doubt.key === key && doubt.value === found.value);
-    this.doubts = this.doubts.filter((doubt) => doubt.key !== key);
-    if (isOwn && found.value === value) return null;
+    const { ran, index, results: [found], isRetry, rivals } = await this.store.transact(this.transaction(value));
+    if (ran === "then") return this.finish({ value, index }, isRetry);
+    const isOwn = rivals.some(({ then: [operation] }) => (operation.value ?? null) === found.value);
+    if (isOwn && found.value === value) return this.finish(found, false);
     if (this.isNew && !isOwn) return "a key with this name already exists";
     Object.assign(this, { index: found.index, isNew: false });
     if (isOwn) return this.write(value);
     this.theirs = found.value ?? null;
     if (found.index) return "someone else has changed it";
     return this.expires - EXPIRY_MARGIN <= Date.now() ? "it has expired" : "someone else has deleted it";
+  }
+
+  /** Record a write that is done. The response to a retry may be old, so it does not say what is stored now. */
+  async finish({ value, index }, isRetry) {
+    this.written = { key: this.key, value, index };
+    if (!isRetry) return null;
+    const stored = await this.store.get(this).catch(() => this.written);
+    if ((stored?.value ?? null) !== value) this.written = null;
+    return null;
   }
 }

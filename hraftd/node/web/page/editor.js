@@ -1,6 +1,7 @@
 /** The dialog that shows one Edit at a time. Every change takes two clicks, and the second says what it will do. */
 import { get, mark, say } from "./dom.js";
 import { Edit } from "./edit.js";
+import { RECORD } from "./etcd.js";
 import { failure, timeLeft, visible } from "./words.js";
 
 /** For how many milliseconds after a click the buttons ignore another. Not every device counts double clicks. */
@@ -11,28 +12,44 @@ const ACTIONS = {
   erase: { label: "Delete …", confirm: "Yes, delete it", doing: "Deleting", done: "deleted" },
 };
 
-function question({ asked, key, index, isNew, ttl }) {
-  if (asked === "erase") return `Delete ${visible(key)} on all nodes?`;
+/** What a special key is, and what deleting it means. None of them can be edited here. */
+const KINDS = {
+  lock: {
+    what: "This is part of a lock or a semaphore, and belongs to a running program.",
+    warning: " Its holder may go on working while another program takes the lock.",
+  },
+  presence: {
+    what: "This key announces a running program, which renews it.",
+    warning: " Others will take its program for stopped.",
+  },
+  etcd: { what: "This key belongs to etcd's API; change it with an etcd client." },
+};
+
+function question({ asked, key, index, isNew, ttl, kind }) {
+  if (asked === "erase") return `Delete ${visible(key)} on all nodes?${KINDS[kind]?.warning ?? ""}`;
+  if (asked === "discard") return "Press Escape again to discard your changes.";
   if (index) return `Replace the value of ${visible(key)} on all nodes?`;
   if (isNew) return `Set ${visible(key)} on all nodes?`;
   return `Create ${visible(key)} again on all nodes${ttl ? `, to expire in ${timeLeft(ttl)}` : ""}?`;
 }
 
-function lifetime({ expires, index }) {
-  if (!expires || !index) return "";
+function lifetime({ expires, index, lease }, canSave) {
+  const attached = lease ? `It has the lease ${BigInt(lease).toString(16).padStart(16, "0")}. ` : "";
+  if (!expires || !index) return attached;
   const seconds = (expires - Date.now()) / 1000;
-  return seconds > 0 ? `It expires in ${timeLeft(seconds)}. Saving does not change that.` : "Its TTL has run out.";
+  if (seconds <= 0) return `${attached}Its TTL has run out.`;
+  return `${attached}It expires in ${timeLeft(seconds)}.${canSave ? " Saving does not change that." : ""}`;
 }
 
 export class Editor {
   /** The edit that the dialog shows, or null if it is closed. */
   edit = null;
 
-  /** `report` receives the outcome of each write that the dialog does not show. */
-  constructor(source, report) {
+  /** `report` receives the outcome of each write that the dialog does not show, and the key as it was written. */
+  constructor(store, report) {
     const dialog = get("editor");
     const form = dialog.querySelector("form");
-    Object.assign(this, { source, report, dialog, form });
+    Object.assign(this, { store, report, dialog, form });
     // Neither a double click nor a key that is held down confirms anything.
     form.addEventListener("click", (event) => {
       if (!ACTIONS[event.target.name]) return;
@@ -47,12 +64,35 @@ export class Editor {
     });
     form.close.addEventListener("click", () => this.close());
     dialog.addEventListener("close", () => dialog.open || this.close());
+    dialog.addEventListener("keydown", (event) => event.key === "Escape" && this.confirmEscape(event));
+    for (const kind of ["copy", "cut", "dragstart"]) form.value.addEventListener(kind, (event) => this.copy(event));
     for (const kind of ["paste", "drop"]) {
-      form.value.addEventListener(kind, (event) => {
+      form.addEventListener(kind, (event) => {
         this.pasted = (event.clipboardData ?? event.dataTransfer).getData("text/plain");
       });
     }
     form.addEventListener("input", (event) => this.type(event));
+  }
+
+  /** Keep a changed value when Escape is first pressed. */
+  confirmEscape(event) {
+    const { edit } = this;
+    if (edit.sending || edit.draft.value === edit.draft.original) return;
+    if (edit.asked === "discard" && !event.repeat) return;
+    event.preventDefault();
+    edit.asked = "discard";
+    this.draw();
+  }
+
+  /** Hand the selection over with its own line endings, which the textarea does not know. */
+  copy(event) {
+    const { selectionStart: start, selectionEnd: end, readOnly } = this.form.value;
+    if (start === end) return;
+    (event.clipboardData ?? event.dataTransfer).setData("text/plain", this.edit.draft.slice(start, end));
+    if (event.type === "dragstart") return;
+    event.preventDefault();
+    // Unlike its successors, this command can be undone.
+    if (event.type === "cut" && !readOnly) document.execCommand("delete");
   }
 
   ignoreClicks() {
@@ -65,7 +105,7 @@ export class Editor {
 
   open(pair) {
     const { form } = this;
-    this.edit = new Edit(this.source, pair);
+    this.edit = new Edit(this.store, pair);
     form.key.value = pair.key;
     form.value.value = this.edit.draft.text;
     // Only a new key's name is ever taken from the field, which cannot hold a line break.
@@ -85,12 +125,12 @@ export class Editor {
 
   type({ target, inputType = "" }) {
     const { edit, form } = this;
-    if (target === form.key) edit.key = target.value;
-    else {
-      const pasted = inputType.startsWith("insertFrom") ? this.pasted : "";
-      edit.draft.change(target.value, target.selectionEnd, { pasted, isUndo: inputType === "historyUndo" });
-    }
+    const pasted = inputType.startsWith("insertFrom") ? this.pasted : "";
     Object.assign(edit, { asked: null, outcome: "" });
+    if (target === form.key) {
+      edit.key = target.value;
+      if (/[\r\n]/.test(pasted)) edit.outcome = "The pasted line breaks are gone, since this field cannot hold them.";
+    } else edit.draft.change(target.value, target.selectionEnd, { pasted, isUndo: inputType === "historyUndo" });
     this.draw();
   }
 
@@ -99,6 +139,7 @@ export class Editor {
     const { edit } = this;
     if (edit.sending) return;
     if (!edit.key) edit.outcome = "A key cannot be empty.";
+    else if (RECORD.test(edit.key)) edit.outcome = "This name is reserved for the data of etcd's API.";
     else if (edit.asked === action) this.send(edit, action);
     else edit.asked = action;
     this.draw();
@@ -114,28 +155,30 @@ export class Editor {
     edit.sending = null;
     if (edit === this.edit && edit.outcome) return this.draw();
     if (edit === this.edit) this.close();
-    return this.report(`${visible(edit.key)}: ${edit.outcome || `${done}.`}`);
+    const success = edit.written ? `${done}.` : `${done}, but it has changed again since.`;
+    return this.report(`${visible(edit.key)}: ${edit.outcome || success}`, edit.written);
   }
 
   draw() {
     const { edit, form, dialog } = this;
     if (!edit) return;
-    const mayWrite = this.source.may("write", edit.key);
-    const isReadOnly = !mayWrite && !edit.isNew;
+    const mayWrite = edit.kind !== "etcd" && this.store.node.may("write", edit.key);
+    const isReadOnly = (!mayWrite || Boolean(edit.kind)) && !edit.isNew;
     say(get("editor-title"), edit.isNew ? "New key" : visible(edit.key));
     form.key.parentElement.hidden = !edit.isNew;
     form.key.readOnly = form.value.readOnly = Boolean(edit.sending) || isReadOnly;
     form.theirs.parentElement.hidden = edit.theirs === null;
     say(form.theirs, edit.theirs ?? "");
     form.save.hidden = isReadOnly;
-    form.erase.hidden = isReadOnly || !edit.index;
+    form.erase.hidden = !mayWrite || !edit.index;
     for (const [action, { label, confirm }] of Object.entries(ACTIONS)) {
       say(form[action], edit.asked === action ? confirm : label);
       // A button that is really disabled would lose the focus.
       mark(form[action], "aria-disabled", Boolean(edit.sending || this.wasJustClicked));
     }
     say(form.close, edit.sending || isReadOnly ? "Close" : "Cancel");
-    say(dialog.querySelector(".note"), `${isReadOnly ? "You may only read this key. " : ""}${lifetime(edit)}`);
+    const what = KINDS[edit.kind]?.what ?? (isReadOnly ? "You may only read this key." : "");
+    say(dialog.querySelector(".note"), `${what} ${lifetime(edit, !isReadOnly)}`.trim());
     let words = edit.asked ? question(edit) : edit.outcome;
     if (edit.sending) words = `${ACTIONS[edit.sending].doing} … Closing this dialog does not stop that.`;
     say(dialog.querySelector(".outcome"), words);

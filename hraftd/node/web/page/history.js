@@ -55,8 +55,8 @@ export class History {
     else if (event.kind === "message") this.land(event);
     else if (WRITE_STEPS.includes(event.kind)) this.keep(this.writes, event);
     else if (event.kind !== "connection") this.keep(events, event);
-    // While a node does not answer its own page, its state is unknown.
-    else this.keep(events, { ...event, kind: "process", node: statuses.at(-1)?.me, before: null });
+    // While a node does not answer its own page, its state is unknown. A proxy's silence says nothing about it.
+    else if (event.isDirect) this.keep(events, { ...event, kind: "process", node: statuses.at(-1)?.me, before: null });
   }
 
   addFlight(flight) {

@@ -10,7 +10,10 @@ export const pause = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
 export const visibilityChange = () =>
   new Promise((resolve) => document.addEventListener("visibilitychange", resolve, { once: true }));
 
-/** Return the JSON response to a GET, or to a POST of `content`. An error has the `status`, if there was one. */
+/**
+ * Return the JSON response to a GET, or to a POST of `content`. It `isFallback` if the node could not tell whether its
+ * data is current. An error has the `status` and the `answer`, if there were any.
+ */
 export async function request(path, content, headers) {
   const post = { method: "POST", headers: { ...headers, "Content-Type": "application/json" } };
   const options = content === undefined ? { headers } : { ...post, body: JSON.stringify(content) };
@@ -19,9 +22,9 @@ export async function request(path, content, headers) {
   });
   // A proxy's error is not JSON.
   const answer = await response.json().catch(() => null);
-  if (response.ok && answer) return answer;
+  if (response.ok && answer) return { ...answer, isFallback: response.headers.has("Hraftd-Fallback") };
   const message = answer?.error ?? `unexpected response from ${location.host} (status ${response.status})`;
-  throw Object.assign(new Error(message), { status: response.ok ? undefined : response.status });
+  throw Object.assign(new Error(message), { status: response.ok ? undefined : response.status, answer });
 }
 
 /** Yield the events of GET /events in batches, until the stream ends. Throw if it is refused or falls silent. */

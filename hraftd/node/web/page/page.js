@@ -5,11 +5,15 @@ import { Film } from "./film.js";
 import { History } from "./history.js";
 import { Keys } from "./keys.js";
 import { Node } from "./node.js";
+import { Store } from "./store.js";
+import { visible } from "./words.js";
 
 const source = new Node();
 const past = new History();
 const film = new Film(document.querySelector("#film canvas"), past, () => draw(), { isCalm: true });
-const views = [past, film, new Cluster(), new Keys(source)];
+const store = new Store(source);
+const cluster = new Cluster(source);
+const views = [past, film, cluster, store, new Keys(store)];
 const form = get("sign-in");
 const draw = () => film.now && film.draw(film.now);
 /** Why the user of the previous page load was signed out, if it was not by choice. */
@@ -36,13 +40,23 @@ function connected({ state, error }) {
   if (isNew) form.elements.name.focus();
 }
 
+/** Forget what one node has said about the past, before another node tells it. */
+function reset() {
+  past.clear();
+  film.reset();
+  film.held = null;
+  cluster.reset();
+}
+
 form.addEventListener("submit", (event) => {
   event.preventDefault();
   source.signIn(form.elements.name.value, form.elements.password.value);
 });
 get("sign-out").addEventListener("click", () => signOut());
 source.start((event) => {
+  if (event.kind === "reset") return void reset();
   for (const view of views) view.take(event);
+  say(get("user"), source.rights.user ? `Signed in as ${visible(source.rights.user)}` : "");
   if (event.kind === "connection") connected(event);
   if (event.kind === "status") film.draw(event.at);
 });

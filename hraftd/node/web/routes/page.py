@@ -17,7 +17,11 @@ name, an invisible character appears as an escape such as ``\n``, and a leading,
 trailing or repeated space as ``␣``. The page asks you to confirm each change. If
 someone else has changed the key in the meantime, the change is refused, and you see
 both values. Editing a key preserves its TTL and its line endings. After "Perhaps
-saved", it is safe to save again.
+saved", it is safe to save again. Locks and the keys of ``present`` can only be deleted.
+etcd's keys follow hraftd's own, under their real names, and can only be read.
+
+**Behind a proxy**, each request may reach another node. The page shows the account of
+the node that sends it events, and never lists an older state than it has already seen.
 
 The status page gets its data from ``GET /events``, an internal stream whose fields may
 change in later versions; programs should use ``GET /status`` and ``GET /nodes``.

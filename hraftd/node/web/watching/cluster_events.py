@@ -14,12 +14,15 @@ and show it in the viewer's local time, even if the node's wall clock is wrong.
 from __future__ import annotations
 
 import json
+import shlex
 from typing import TYPE_CHECKING
 
 from attrs import asdict
 
+from hraftd.node.kv.etcd.layout import KEYS
 from hraftd.node.web.responses import in_milliseconds
 from hraftd.node.web.watching.leader_report import LeaderReport
+from hraftd.node.web.watching.page_rights import rights_event
 from hraftd.node.web.watching.watcher import Watcher
 
 if TYPE_CHECKING:
@@ -53,10 +56,9 @@ def _announce_rights(request: Request) -> bytes:
     """
     if request.as_user is None:
         return b""
-    rights = request.as_user.rights.own_api
-    request.may_continue = lambda user: user.rights.own_api == rights
-    prefixes = {"read": rights.read, "write": rights.write, "deny": rights.deny}
-    return _event({"kind": "rights", **prefixes})
+    rights = rights_event(request.as_user)
+    request.may_continue = lambda user: rights_event(user) == rights
+    return _event(rights)
 
 
 class EventStream(Watcher):
@@ -102,6 +104,10 @@ class ClusterEvents:
         #: no TLS settings for contacting other nodes, they would reject the request.
         self._reaches_leader = True
         self._has_access = context.file_users is not None or self._asks_peer_port
+        #: The value of ``--secure`` that a further node on this machine would need.
+        self._secure_directory = context.file_users and shlex.quote(
+            str(context.file_users.security.directory.absolute())
+        )
         self._streams: dict[EventStream, None] = {}
         self._timer: IDelayedCall | None = None
         self._rates: dict[str, float | None] = {}
@@ -205,6 +211,8 @@ class ClusterEvents:
             "leader": status.leader and status.leader.id,
             "term": status.term,
             "keys": len(self._gateway.store),
+            "hasEtcdKeys": any(self._gateway.store.records(KEYS, "")),
+            "secureDirectory": self._secure_directory,
             "index": status.last_applied,
             "isFresh": self._is_fresh(status),
             "tolerates": (
