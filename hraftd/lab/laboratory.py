@@ -77,6 +77,8 @@ class Laboratory:
     _disks: dict[str, DiskState] = field(factory=dict)
     #: The state of each process that was last sent to the page.
     _announced: dict[str, ProcessState] = field(factory=dict)
+    #: The nodes that count as paused only because their reports have stopped.
+    _silent: set[str] = field(factory=set)
     #: The latest role and term of each node that runs in another terminal.
     _outside_roles: dict[str, dict[str, Any]] = field(factory=dict)
     #: Each node's latest state report.
@@ -93,8 +95,20 @@ class Laboratory:
             has_never_run = state is ProcessState.STOPPED and before is None
             if state != before and not has_never_run:
                 self._announced[plan.id] = state
-                self._add_event("process", node=plan.id, state=state, before=before)
+                change = {"state": state, "before": before}
+                words = self._describe_silence(plan.id, state)
+                self._add_event("process", node=plan.id, **change, **words)
         return self._events.pop_ready(now())
+
+    def _describe_silence(self, name: str, state: ProcessState) -> dict[str, str]:
+        """Return an event's text if the page has neither paused nor resumed a node."""
+        was_silent = name in self._silent
+        self._silent.discard(name)
+        if state is ProcessState.PAUSED and not self.nodes.children[name].is_paused:
+            self._silent.add(name)
+            return {"text": f"{name} has stopped reporting"}
+        is_back = was_silent and state is ProcessState.RUNNING
+        return {"text": f"{name} reports again"} if is_back else {}
 
     def _report_outside_role(self, name: str) -> None:
         """Add the event that a node would send itself, if it were our child."""

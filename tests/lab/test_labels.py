@@ -13,6 +13,7 @@ from hraftd.raft.messages import Entry
     [
         (Timestamped(5), "clock"),
         (Timestamped(5, Set((("x", "1"),), ttl=9)), "x=1"),
+        (Set((("other", "2"), ("x", "1"))), "x=1"),
         (Delete("x"), "write"),
     ],
 )

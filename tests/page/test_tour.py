@@ -6,7 +6,9 @@ import json
 import os
 import re
 import shlex
+from contextlib import contextmanager, suppress
 from functools import partial
+from threading import Event, Thread
 from typing import TYPE_CHECKING, Any
 from urllib.request import urlopen
 
@@ -171,16 +173,16 @@ def test_tutorial_answers_and_headlines_match_the_running_cluster(
         for number in range(1, 12):
             page.locator("#caption", has_text=" of 11.").wait_for()
             question = text.inner_text()
-            if number == 7 and question.startswith("8 "):
-                # The leader stepped down before the write, so nothing is lost.
-                continue
             assert question.startswith(f"{number} of")
             while " of 11. " in (asked := text.inner_text()):
                 # The question is repeated if the leader has changed meanwhile.
                 question = asked
                 buttons.first.click()
-                answered = re.compile(r" of 11\. |^Right: |^You said: ")
+                answered = re.compile(r" of 11\. |^Right: |^You said: |x=lost arrived")
                 page.locator("#caption p", has_text=answered).wait_for()
+                if "x=lost arrived" in text.inner_text():
+                    page.get_by_role("button", name="Repair, and ask again").click()
+                    text.filter(has_text=" of 11. ").wait_for()
             said = text.inner_text()
             [answer] = re.findall(
                 r"^(?:Right: |You said: .*?\. The answer: )(.*?)\. ", said
@@ -266,7 +268,7 @@ def test_tutorial_can_change_the_leader_even_if_earlier_questions_were_skipped(
             continue
         while " of 11. " in text.inner_text():
             buttons.first.click()
-        text.filter(has_text=re.compile("^Right: |^You said: ")).wait_for()
+        text.filter(has_text=re.compile("^Right: |^You said: |arrived")).wait_for()
         buttons.first.click()
     assert number == 8
     page.close()
@@ -515,6 +517,97 @@ def test_tour_survives_a_double_click_a_failed_step_and_a_hidden_tab(
         page.evaluate(SET_HIDDEN, False)
     page.get_by_role("button", name="Next question").wait_for()
     assert REASONS[8] in text.inner_text()
+    page.close()
+    page.complaints.clear()
+
+
+def test_no_question_is_skipped_or_misjudged_and_a_saved_lesson_lists_them(
+    new_page: Callable[..., Any],
+    start: Callable[..., tuple[str, ReportedState]],
+    tmp_path: Path,
+) -> None:
+    address, _ = start("--slow", "3")
+    page = new_page(address, viewport={"width": 1024, "height": 768})
+    text = page.locator("#caption p")
+    skip_to(page, 4)
+    assert page.locator("#logs thead th:not(:first-child)").count() >= 5
+    [isolated] = re.findall(r"node\d", text.inner_text())
+    guess(page)
+    page.get_by_role("button", name="Next question").click()
+    text.filter(has_text="5 of 11. Write x=new").wait_for()
+    choose(page, isolated, "pause")
+    text.filter(has_text="5 of 11. This question needs").wait_for()
+    # The menu is about the present, even while the past is shown.
+    page.locator("canvas").press("Home")
+    choose(page, isolated, "resume")
+    text.filter(has_text="5 of 11. Write x=new").wait_for()
+
+    # A reload cuts the experiment short, which is said at once.
+    page.route("**/txn?forward", lambda route: None, times=1)
+    with page.expect_response("**/tour"):
+        guess(page)
+    page.reload()
+    text.filter(has_text="had no result. It was interrupted").wait_for()
+    page.get_by_role("button", name="Next question").click()
+
+    text.filter(has_text="6 of 11.").wait_for()
+    page.route("**/nodes/*/txn", lambda route: route.abort())
+    guess(page)
+    text.filter(has_text="before x=lost arrived, so no log has it").wait_for()
+    page.get_by_role("button", name="Next question").click()
+    text.filter(has_text="7 of 11. This question needs").wait_for()
+
+    with page.expect_download() as download:
+        page.get_by_role("button", name="Save", exact=True).click()
+    download.value.save_as(tmp_path / "raft.html")
+    page.close()
+    page.complaints.clear()
+    saved = new_page((tmp_path / "raft.html").as_uri(), reduced_motion="reduce")
+    *skipped, fourth, fifth, sixth = saved.locator("#answers li").all_inner_texts()
+    assert skipped == [f"{number} of 11. Skipped." for number in (1, 2, 3)]
+    assert all(it in fourth for it in (f"Cut off {isolated}", "pre-vote"))
+    assert all(it in fifth for it in ("x=new", "You said: ", "interrupted"))
+    assert all(it in sixth for it in ("be committed?", "You said: yes", "no log"))
+    assert "with a result: 1 of 11" in saved.inner_text("#answers")
+    check_appearance(saved, "stage-answers")
+
+
+@contextmanager
+def writing(nodes: ReportedState) -> Iterator[None]:
+    """Write up to ten times a second at each node, without awaiting responses."""
+    has_ended = Event()
+
+    def write(address: str) -> None:
+        while not has_ended.wait(0.1):
+            with suppress(OSError):
+                urlopen(f"http://{address}/key", b'{"other": "1"}', timeout=0.1).close()
+
+    threads = [Thread(target=write, args=[it]) for it in nodes.http.values()]
+    for thread in threads:
+        thread.start()
+    try:
+        yield
+    finally:
+        has_ended.set()
+        for thread in threads:
+            thread.join()
+
+
+def test_experiments_end_while_another_client_writes(
+    new_page: Callable[..., Any], start: Callable[..., tuple[str, ReportedState]]
+) -> None:
+    address, nodes = start("--slow", "10")
+    page = new_page(address, viewport={"width": 1280, "height": 720})
+    text = page.locator("#caption p")
+    with writing(nodes):
+        for number in (2, 3, 6, 7, 8):
+            skip_to(page, number)
+            guess(page)
+            page.get_by_role("button", name="Next question").wait_for(timeout=120_000)
+            said = text.inner_text()
+            assert re.match("Right: |You said: ", said)
+            assert REASONS[number] in said
+            page.get_by_role("button", name="Next question").click()
     page.close()
     page.complaints.clear()
 

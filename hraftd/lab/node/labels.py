@@ -72,7 +72,9 @@ def entry_label(entry: Entry) -> str:
     command = decode_command(entry.payload)
     if isinstance(command, Timestamped) and command.command is None:
         return "clock"
-    text = next((f"{key}={value}" for key, value in _written_pairs(command)), "write")
+    # The page writes x, and must recognise that write in a batch with other clients'.
+    pair = min(_written_pairs(command), key=lambda it: it[0] != "x", default=None)
+    text = "write" if pair is None else "=".join(pair)
     return text if len(text) <= _MAX_LABEL else text[: _MAX_LABEL - 1] + "…"
 
 

@@ -3,14 +3,16 @@
  *
  * Each question has these functions:
  *
- * - `pickTarget` returns the node that the question is about, or nothing to skip it. The default is the leader.
+ * - `pickTarget` returns the node that the question is about, if there is one. The default is the leader.
  * - `details` returns what else the experiment needs to remember, in the tour's progress.
  * - `ask` returns the question, and `choices` its possible answers. The default is yes or no.
  * - `run` carries out the experiment's actions, and throws if one fails.
- * - `judge` returns the answer and its explanation, or nothing while they are unknown.
+ * - `judge` returns the answer and its explanation, or nothing while they are unknown. The answer is null if the
+ *   experiment did not go as the question says.
  * - `cleanUp` undoes the experiment when the user moves on, unless a later question builds on it.
  *
- * A question with `needsPrevious` is about a fault that the question before it has left behind.
+ * `needs` tells the user what `pickTarget` looks for. A question with `needsPrevious` is about a fault that the
+ * question before it has left behind.
  */
 import { wireKey } from "./history.js";
 import { PROCESS, WIRE } from "./states.js";
@@ -35,9 +37,16 @@ export const replaceableLeader = ({ leader, members }) => members.length > 2 && 
 const hasSteppedDown = (tour) => tour.nodesThatBecame("follower").includes(tour.target);
 /** Repeat the question after an election, because the new leader may not have the write that it is about. */
 const repeatIfLeaderChanged = (tour) => (tour.nodesThatBecame("leader").length ? tour.next(tour.progress.step) : null);
-/** Whether there is a leader, and all nodes are running in its term with the same, fully committed log. */
-const hasConverged = ({ leader, term, members }) => leader && members.every((member) =>
-  isRunning(member) && member.term === term && member.last === members[0].last && member.commit === member.last);
+
+/**
+ * Return whether all nodes follow one leader, and have caught up with what was committed before the experiment.
+ * A log that ends in the leader's term agrees with the leader's log, even while clients keep adding to it.
+ */
+function hasConverged(tour, { leader, term, members }) {
+  const committed = Math.max(...tour.status(tour.progress.startedAt).members.map((member) => member.commit));
+  return leader && members.every((member) =>
+    isRunning(member) && member.term === term && (member.tail.at(-1) ?? term) === term && member.commit >= committed);
+}
 
 /** Heal all processes, wires and disks, whatever the user or a skipped question has left behind. */
 export const repair = ({ actions }, status) => Promise.all(status.members.flatMap((member) => [
@@ -95,10 +104,12 @@ function explainRestriction(tour, { node: winner, at }) {
     entry ${ahead}.${example}`;
 }
 
-/** Return the index and the term of the last entry x=lost in a node's log. */
-function lostEntry({ last, tail, texts }) {
-  const place = texts.lastIndexOf("x=lost");
-  return { index: last - tail.length + 1 + place, term: tail[place] };
+/** Return the event that appended x=lost, if only a former leader has that entry. Later writes may hide it in a log. */
+function lostEntry(status, { history }) {
+  const write = history.writes.findLast((event) => event.kind === "asked" && event.entry === "x=lost");
+  if (!write || write.node === status.leader) return null;
+  const { last, tail, commit } = findMember(status, write.node);
+  return tail.at(-1) === write.term && last >= write.index && commit < write.index ? write : null;
 }
 
 /** Build a question about whether a write waits for followers behind slow wires. */
@@ -140,15 +151,17 @@ export const questions = [
   },
   {
     needsPrevious: true,
+    needs: "a node that has been killed",
     pickTarget: ({ members }) => members.find((member) => member.state === PROCESS.stopped)?.id,
     ask: ({ target }) => `Start ${target} again. Who will be the leader?`,
     choices: memberIds,
     run: (tour) => tour.actions.process(tour.target, PROCESS.running),
-    judge: (tour, status) => hasConverged(status) && [status.leader, status.leader === tour.target
+    judge: (tour, status) => hasConverged(tour, status) && [status.leader, status.leader === tour.target
       ? `${tour.target} started as a follower, but then won the election for term ${status.term}.`
-      : `${tour.target} learned of term ${status.term}, and became a follower. All logs are the same again.`],
+      : `${tour.target} learned of term ${status.term}, and became a follower. Its log has caught up.`],
   },
   {
+    needs: "a running follower",
     pickTarget: anyFollower,
     ask: ({ target }) => `Cut off ${target}, a follower. Who is the leader after its timer runs out?`,
     choices: (status) => [...memberIds(status), "nobody"],
@@ -158,6 +171,7 @@ export const questions = [
   },
   {
     needsPrevious: true,
+    needs: "three or more nodes, and a running follower that is cut off from all others",
     pickTarget: (status) => isolatedNode(status) && isolatedNode(status) !== status.leader && replaceableLeader(status),
     details: (status) => ({ laggingNode: isolatedNode(status) }),
     ask: ({ target, laggingNode }) => `Write x=new, kill ${target}, the leader, and reconnect ${laggingNode}.
@@ -178,16 +192,19 @@ export const questions = [
       await tour.actions.wires(target, peersOf(status, target), WIRE.cut);
       tour.write("lost", target);
     },
-    judge(tour) {
-      if (hasSteppedDown(tour)) return ["no", `A commit needs a majority. ${tour.target} had none, and stepped down.`];
-      return tour.judgeWrite(() => "yes");
+    judge(tour, { members }) {
+      const committed = tour.judgeWrite(() => "yes");
+      // The repair is part of the experiment, and a restart takes a while.
+      if (committed || !hasSteppedDown(tour) || !members.every(isRunning)) return committed;
+      if (!tour.appended()) return [null, `${tour.target} stepped down before x=lost arrived, so no log has it.`];
+      return ["no", `A commit needs a majority. ${tour.target} had none, and stepped down.`];
     },
   },
   {
     needsPrevious: true,
-    pickTarget: ({ members, leader }) => members.find((member) =>
-      member.id !== leader && member.texts.includes("x=lost") && lostEntry(member).index > member.commit)?.id,
-    details: (status, target) => ({ lost: lostEntry(findMember(status, target)) }),
+    needs: "a former leader whose log has x=lost, not committed",
+    pickTarget: (status, tour) => lostEntry(status, tour)?.node,
+    details: (status, tour) => ({ lost: lostEntry(status, tour) }),
     ask: ({ target }) => `Repair the links. Only ${target} has the entry x=lost. What happens to it?`,
     choices: () => ["all get it", "it is replaced"],
     run: repair,
@@ -195,12 +212,16 @@ export const questions = [
       const { last, tail } = findMember(status, tour.target);
       const { index, term } = tour.progress.lost;
       const firstInTail = last - tail.length + 1;
-      return hasConverged(status) && (tail[index - firstInTail] === term
+      // If later writes have pushed the entry out of view, only an election can have saved it.
+      const isKept = index < firstInTail
+        ? tour.nodesThatBecame("leader").includes(tour.target) : tail[index - firstInTail] === term;
+      return hasConverged(tour, status) && (isKept
         ? ["all get it", `${tour.target} was elected again, with this entry in its log.`]
         : ["it is replaced", "The leader's log wins. An entry that was never committed can be overwritten."]);
     },
   },
   {
+    needs: "three or more nodes, and a system that can pause a process, which Windows cannot",
     pickTarget: (status) => status.pauses && replaceableLeader(status),
     ask: ({ target }) => `Pause ${target}, the leader, until there is a new one. Who is the leader when it resumes?`,
     choices: ({ leader }) => [leader, "the new leader", "both, in the same term"],
@@ -216,7 +237,7 @@ export const questions = [
         // If this fails, the deadline names the paused node.
         tour.actions.process(tour.target, PROCESS.running).catch(() => null);
       }
-      if (!tour.progress.resumedAt || !hasConverged(status)) return null;
+      if (!tour.progress.resumedAt || !hasConverged(tour, status)) return null;
       const answer = leader === tour.target ? leader : "the new leader";
       return [answer, `A pause looks just like a crash. ${tour.target} has learned that ${leader} leads term ${term}.`];
     },

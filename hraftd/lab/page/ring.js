@@ -58,11 +58,16 @@ export class Ring {
     get("menu").addEventListener("click", () => get("menu").hidePopover());
     const changeWire = ({ target }, state) => {
       const wire = [...this.wires.values()].find(({ element }) => element.contains(target));
-      if (wire) actions.wires(wire.a.id, [wire.b.id], state ?? WIRE_CLICKS[wire.state].next);
+      if (wire) actions.wires(wire.a.id, [wire.b.id], state ?? this.nextClick(wire.a.id, wire.b.id).next);
     };
     this.lines.addEventListener("click", (event) => changeWire(event));
     // Dragging across several wires cuts them all.
     this.lines.addEventListener("pointerover", (event) => event.buttons && changeWire(event, WIRE.cut));
+  }
+
+  /** Return what a click does to a wire. Actions always concern the present, even while the past is shown. */
+  nextClick(a, b) {
+    return WIRE_CLICKS[this.history.wires(Infinity).get(wireKey(a, b)) ?? WIRE.healthy];
   }
 
   /** Arrange the nodes in a ring that fills the space, with labels outside it, or below if narrow. */
@@ -130,6 +135,7 @@ export class Ring {
 
   /** Draw the nodes, wires and messages as they were at the time `at`. */
   draw(history, at, isLive) {
+    this.history = history;
     this.status = history.status(at);
     this.layOut(this.status.members);
     const recent = history.flightsBetween(at - VOTE_LABEL_TIME, at);
@@ -139,10 +145,7 @@ export class Ring {
       this.drawLabels(member, sent);
     }
     const states = history.wires(at);
-    for (const [key, wire] of this.wires) {
-      wire.state = states.get(key) ?? WIRE.healthy;
-      mark(wire.element, "class", wire.state);
-    }
+    for (const [key, wire] of this.wires) mark(wire.element, "class", states.get(key) ?? WIRE.healthy);
     const minTime = isLive ? MIN_FLIGHT_TIME : 0;
     this.messages.replaceChildren(...recent.flatMap((message) => this.createMessage(message, at, minTime) ?? []));
     this.removeOverlaps();
@@ -229,7 +232,7 @@ export class Ring {
 
   /** Open the menu for a node, its disk and its wires, which also works by keyboard. */
   openMenu(id) {
-    const { state, disk, http, scheme } = this.status.members.find((member) => member.id === id);
+    const { state, disk, http, scheme } = this.history.status(Infinity).members.find((member) => member.id === id);
     const peers = [...this.nodes.keys()].filter((peer) => peer !== id);
     const items = [];
     const add = (label, onclick) => items.push(h("button", { type: "button", onclick }, label));
@@ -254,7 +257,7 @@ export class Ring {
       addWireItem("repair all links", WIRE.healthy, peers);
     }
     for (const peer of peers) {
-      const { next, verb } = WIRE_CLICKS[this.wires.get(wireKey(id, peer)).state];
+      const { next, verb } = this.nextClick(id, peer);
       addWireItem(`${verb} the link to ${peer}`, next, [peer]);
     }
 

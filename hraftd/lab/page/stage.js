@@ -1,4 +1,5 @@
 /** The laboratory: a live or recorded cluster at one time, as a ring, as logs and in the time diagram. */
+import { listAnswers } from "./answers.js";
 import { get, h, say } from "./dom.js";
 import { Film } from "./film.js";
 import { History } from "./history.js";
@@ -155,6 +156,10 @@ if (recording) {
   isPlaying = !matchMedia("(prefers-reduced-motion: reduce)").matches;
   say(nowButton, "End");
   showPuzzle(recording);
+  listAnswers(get("answers"), history, (at) => {
+    film.hold(film.x(at));
+    scrollTo(0, 0);
+  });
 } else {
   session.follow();
 }

@@ -12,6 +12,9 @@ import { duration, list } from "./words.js";
 /** An experiment's deadline in milliseconds: time to start a process, and for several elections at full speed. */
 const START_TIME = 15_000;
 const ELECTION_TIME = 5000;
+/** Under this name, a tab remembers across a reload which experiment it has started. */
+const STARTED = "experiment";
+const INTERRUPTED = "It was interrupted before all its steps were done.";
 
 /** Return the text that compares the user's guess with the answer. */
 export function verdict(guess, answer, explanation) {
@@ -23,9 +26,11 @@ export class Tour {
   /**
    * The tour's whole state. `revision` counts its changes, and `step` is the index of the question. A guess adds
    * `guess`, `question`, `target`, `startedAt`, `times` and the question's own details. `ranAt` is added when all
-   * actions are done, and `outcome` at the end, with `hasFailed` if there is no verdict.
+   * actions are done, and `outcome` at the end, with the `answer`, or with `hasFailed` if there is none.
    */
   progress = { revision: 0, step: 0 };
+  /** When this tab last started an experiment, unless it has been reloaded since. */
+  ownStart = null;
 
   constructor(container, { history, session, actions }) {
     Object.assign(this, { history, session, actions });
@@ -54,7 +59,7 @@ export class Tour {
 
   /** Write x without waiting for the response, since the nodes' reports show what becomes of it. */
   write(value, node) {
-    this.record(this.progress, { wroteAt: this.session.now });
+    this.record(this.progress, { wroteAt: this.session.now, entry: `x=${value}` });
     this.actions.write(value, node).catch(() => null);
   }
 
@@ -75,14 +80,19 @@ export class Tour {
     return this.events("role").filter((event) => event.role === role).map((event) => event.node);
   }
 
+  /** Return the event in which the target appended the experiment's write, and not another client's. */
+  appended() {
+    const { wroteAt, target, entry } = this.progress;
+    return this.events("asked").find((event) => event.at >= wroteAt && event.node === target && event.entry === entry);
+  }
+
   /**
    * Return the answer and its explanation once the experiment's write is committed, and null until then.
    *
    * `answer` receives the set of nodes that the leader knew to have saved the write when it committed it.
    */
   judgeWrite(answer, prefix = "") {
-    const { wroteAt, target } = this.progress;
-    const write = this.events("asked").find((event) => event.at >= wroteAt && event.node === target);
+    const write = this.appended();
     if (!write) return null;
     const { node: leader, index } = write;
     const commit = this.events("commit").find((event) => event.node === leader && event.index >= index);
@@ -116,7 +126,7 @@ export class Tour {
     else this.showQuestion(status);
   }
 
-  /** Ask a question about the cluster's current state, or skip it if it does not apply. */
+  /** Ask a question about the cluster's current state, or say what it is waiting for. */
   showQuestion(status) {
     const { step } = this.progress;
     const question = questions[step];
@@ -129,11 +139,16 @@ export class Tour {
       const text = `The next question appears once a leader is elected. ${obstacles(status)}`;
       return this.show(text, obstacles(status) ? { "Repair everything": () => this.repair() } : {});
     }
-    const { pickTarget = replaceableLeader } = question;
-    const target = pickTarget(status);
-    if (!target) return this.next();
-    const plan = { target, ...question.details?.(status, target) };
-    const text = `${step + 1} of ${questions.length}. ${question.ask(plan, status)}`;
+    const { pickTarget = replaceableLeader, needs = "three or more nodes" } = question;
+    const target = pickTarget(status, this);
+    const number = `${step + 1} of ${questions.length}.`;
+    if (!target) {
+      const back = question.needsPrevious && { [`Repair, and repeat question ${step}`]: () => this.retry() };
+      const reason = `${number} This question needs ${needs}. ${obstacles(status)}`;
+      return this.show(reason, { ...back, Skip: () => this.next() });
+    }
+    const plan = { target, ...question.details?.(status, this) };
+    const text = `${number} ${question.ask(plan, status)}`;
     const start = (guess) => () => this.startExperiment({ ...plan, step, guess, question: text }, status.leader);
     const choices = (question.choices?.(status) ?? ["yes", "no"]).map((choice) => [choice, start(choice)]);
     return this.show(text, { ...Object.fromEntries(choices), Skip: () => this.next() });
@@ -146,6 +161,7 @@ export class Tour {
     if (status.leader !== leader || this.progress.guess) return;
     this.update({ ...plan, startedAt: this.session.now, times: status.times });
     const experiment = this.progress;
+    sessionStorage[STARTED] = this.ownStart = experiment.startedAt;
     this.draw(this.now);
     try {
       await this.cleaningUp;
@@ -162,30 +178,40 @@ export class Tour {
     const { step, guess, startedAt, ranAt, times } = progress;
     this.show(`You say ${guess}. Watch the nodes …`, { Skip: () => this.next() });
     const result = this.now >= ranAt && questions[step].judge(this, status);
-    if (result) return this.record(progress, { outcome: verdict(guess, ...result) });
+    const fail = (outcome) => this.record(progress, { outcome, hasFailed: true });
+    if (result) {
+      const [answer, explanation] = result;
+      if (answer === null) return fail(`The experiment had no result. ${explanation}`);
+      return this.record(progress, { answer, outcome: verdict(guess, answer, explanation) });
+    }
+    // No other tab carries out the remaining steps.
+    const wasReloaded = Number(sessionStorage[STARTED]) === startedAt && this.ownStart !== startedAt;
+    if (!ranAt && wasReloaded) return fail(`The experiment had no result. ${INTERRUPTED}`);
     if (times < status.times) return this.record(progress, { times: status.times });
     const limit = START_TIME + ELECTION_TIME * times;
     // Only a visible tab resumes a paused node, so the time counts again from then.
     if (this.now < (this.progress.resumedAt ?? startedAt) + limit) return null;
-    const reason = ranAt ? obstacles(status) : "It was interrupted before all its steps were done.";
-    const outcome = `The experiment had no result after ${duration(limit)}. ${reason}`;
-    return this.record(progress, { outcome, hasFailed: true });
+    return fail(`The experiment had no result after ${duration(limit)}. ${ranAt ? obstacles(status) : INTERRUPTED}`);
+  }
+
+  /** Repair the cluster, and ask again, beginning with the question that sets up this one. */
+  async retry() {
+    const { step } = this.progress;
+    await this.repair();
+    this.next(questions[step].needsPrevious ? step - 1 : step);
   }
 
   showOutcome() {
     const { step, outcome, hasFailed } = this.progress;
-    const retry = async () => {
-      await this.repair();
-      this.next(questions[step].needsPrevious ? step - 1 : step);
-    };
     const label = step + 1 < questions.length ? "Next question" : "Finish";
-    this.show(outcome, { [label]: () => this.next(), ...(hasFailed && { "Repair, and ask again": retry }) });
+    const again = hasFailed && { "Repair, and ask again": () => this.retry() };
+    this.show(outcome, { [label]: () => this.next(), ...again });
   }
 
   /** Show how far the tour of a saved session had come at a time, or else a default text. */
   replay(at, text) {
     const { progress } = this.history.events.findLast((event) => event.kind === "tour" && event.at <= at) ?? {};
-    this.show(progress?.outcome ?? progress?.question ?? text);
+    this.show(progress?.question ? `${progress.question} ${progress.outcome ?? ""}` : text);
   }
 
   /** Heal the cluster. Whatever cannot be healed remains among the obstacles that the page names. */
