@@ -2,12 +2,12 @@
 
 import pytest
 
-from hraftd.security.directory import add_user
 from tests.etcd_api import b64
 from tests.integration.etcd_users import enabling
 from tests.integration.secure import as_tls_admin, secure_directory
 from tests.tools.etcd_json import call
 from tests.tools.processes import command, until
+from tests.tools.users import add_user
 
 from .conftest import check_appearance
 from .editing import press, rows, save, says, sign_in
