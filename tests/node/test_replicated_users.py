@@ -14,6 +14,7 @@ from tests.laws.nodes import etcd
 from tests.laws.users import Credentials, ReplicatedUsers, with_password
 from tests.laws.wires import HttpWire
 from tests.tools.users import add_user, remove_user
+from tests.tools.virtual_cluster import host_of
 
 pytestmark = pytest.mark.medium
 
@@ -215,6 +216,39 @@ def test_node_that_has_missed_a_removal_shows_nothing_newer_and_writes_nothing(c
     assert cluster.store("a").get("late") is None
 
 
+def test_delayed_request_of_a_removed_user_has_no_effect_in_any_api(tmp_path):
+    cluster = Cluster(tmp_path, "abc")
+    cluster.has_class = True
+    cluster.start_with_users()
+    try:
+        lease = {"ID": 7, "TTL": 3600}
+        assert cluster.call(*etcd("lease/grant", **lease)[:2])
+        doomed = cluster.add("doomed", "write", "call")
+        cluster.wait(0.2)
+        requests = [
+            ("POST /call/add", {"name": "late"}),
+            ("POST /txn?forward", {"then": [{"set": "late", "value": "1"}]}),
+            ("DELETE /key?prefix=etcd/&forward", None),
+            etcd("kv/put", key="late", value="1")[:2],
+            etcd("lease/grant", ID=8, TTL=3600)[:2],
+            etcd("lease/revoke", ID=7)[:2],
+        ]
+        cluster.block(cluster.links("c"))
+        cluster.remove("doomed")
+        keys = [*cluster.store("a").records("", "")]
+        wires = [cluster.begin_as(doomed, "c", *it) for it in requests]
+        assert not any(it.is_answered for it in wires)
+        cluster.unblock(cluster.links("c"))
+        cluster.until(lambda: all(it.is_answered for it in wires))
+        cluster.wait(1)
+        assert {it.status for it in wires} <= {503, None}
+        assert [*cluster.store("a").records("", "")] == keys
+        counts = cluster.content_for(cluster.admin, "a", "POST /query/counts")
+        assert not counts["result"]
+    finally:
+        cluster.kill("abc")
+
+
 def test_write_cannot_follow_a_removal_that_is_not_committed_yet(cluster):
     cluster.add("new")
     stored = cluster.content_for(cluster.admin, "a", "GET /users")
@@ -236,6 +270,31 @@ def test_write_cannot_follow_a_removal_that_is_not_committed_yet(cluster):
     cluster.until(lambda: all(it.is_answered for it in (removal, *early)))
     assert [it.status for it in (removal, *early)] == [200, 503, 200]
     assert cluster.store("a").get("late") is None
+
+
+def test_new_leader_takes_no_write_before_it_knows_of_a_removal(cluster):
+    cluster.add("new")
+    cluster.wait(0.2)
+    stored = cluster.content_for(cluster.admin, "a", "GET /users")
+    users = UserLines(stored["text"])
+    users.remove_user("ann")
+    late = cluster.open(HttpWire, NOBODY, "b")
+    heir = cluster.nodes["b"].server
+    before = heir.consensus.log.last_index
+    cluster.block([(host_of("a"), host_of("c"))])
+    body = {"version": stored["version"], "text": users.text}
+    cluster.begin_as(cluster.admin, "a", "PUT /users", body)
+    cluster.until(lambda: heir.consensus.log.last_index > before, step=0.00002)
+    cluster.kill("a")
+    cluster.until(lambda: heir.leads, step=0.0001)
+    cluster.block(cluster.links("b"))
+    with cluster.user.running():
+        late.begin("PUT /key/late", "x", cluster.ann.headers)
+    cluster.wait(0.05)
+    assert cluster.store("b").users_revision == 1
+    cluster.unblock(cluster.links("b"))
+    cluster.until(lambda: late.is_answered)
+    assert (late.status, cluster.store("b").get("late")) == (503, None)
 
 
 def test_removed_operator_changes_no_member_through_a_lagging_node(cluster):

@@ -57,6 +57,9 @@ class Directory:
         for tell in self._listeners:
             tell()
 
+    def follow_cluster(self, texts: tuple[str, str]) -> None:
+        self.use(Users.parse(texts[0], ["admin" + SECRET]))
+
     def on_change(self, tell: Callable[[], object]) -> None:
         self._listeners.append(tell)
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 
 import pytest
 
@@ -10,6 +11,8 @@ from hraftd.common.tuning import DEFAULT_TUNING
 from hraftd.node.logs.log_writer import MAX_LENGTH
 from hraftd.node.web.access.audit import KEYS_LENGTH
 from hraftd.node.web.connections.proxies import parse_proxy
+from hraftd.security.adoption import digest_of
+from hraftd.security.users import user_line
 from tests.web import SLOW_HEADER
 from tests.web.monitoring import Audited
 from tests.web.secure import SECRET, Connection, request
@@ -57,6 +60,29 @@ def test_error_code_is_logged(
     found = secure.ask(line, user, "", header)
     assert found["status"] >= 400
     assert found["code"] == code
+
+
+def test_change_of_the_users_names_its_author_and_each_user_and_role() -> None:
+    audited = Audited(is_secure=True)
+    operator = user_line("ops", "ops" + SECRET, ["admin"])
+    old = user_line("old", "old" + SECRET, [])
+    first = f"{operator}\n{old}\n"
+    second = f"{operator}\nrole:dev read\n{user_line('new', SECRET, ['role:dev'])}\n"
+
+    def replace(author: str, version: str, text: str) -> list[tuple]:
+        body = json.dumps({"version": version, "text": text})
+        lines = audited.send(request("PUT /users", author, body))
+        assert not re.search(f"{SECRET}|[0-9a-f]{{64}}", json.dumps(lines))
+        return [(it["user"], it["outcome"], it.get("account")) for it in lines]
+
+    assert len(replace("admin", f"0-{digest_of('')}", first)) == 2
+    version = f"1-{digest_of(first)}"
+    assert replace("old", version, second) == [("old", "refused", None)]
+    assert replace("ops", version, second) == [
+        ("ops", "done", {"user": "new", "role": None}),
+        ("ops", "done", {"user": "old", "role": None}),
+        ("ops", "done", {"user": None, "role": "dev"}),
+    ]
 
 
 def test_write_through_a_trusted_proxy_logs_the_client_address() -> None:
