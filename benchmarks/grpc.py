@@ -27,7 +27,15 @@ from benchmarks.wrk import TIMEOUT, Result, read_output
 if TYPE_CHECKING:
     from benchmarks.requests import Workload
 
-__all__ = ["CONNECTIONS", "INSTALL", "WATCHES", "run_grpc", "why_no_grpc"]
+__all__ = [
+    "CONNECTIONS",
+    "GOPATH",
+    "INSTALL",
+    "WATCHES",
+    "compile_go",
+    "run_grpc",
+    "why_no_grpc",
+]
 
 INSTALL = (
     "install Go with gRPC (Debian: apt-get install golang-go golang-google-grpc-dev)"
@@ -40,34 +48,34 @@ CONNECTIONS = 4
 WATCHES, _WATCH_STREAMS, _WATCH_CONNECTIONS = 1000, 100, 10
 
 #: Where Debian's packages put the source of Go's libraries.
-_GOPATH = Path("/usr/share/gocode")
+GOPATH = Path("/usr/share/gocode")
 
 _SOURCE = Path(__file__).with_name("grpc.go")
 
 
 def why_no_grpc() -> str | None:
     """Return installation instructions, or ``None`` if Go and gRPC are present."""
-    has_library = (_GOPATH / "src" / "google.golang.org" / "grpc").is_dir()
+    has_library = (GOPATH / "src" / "google.golang.org" / "grpc").is_dir()
     return None if shutil.which("go") and has_library else INSTALL
 
 
 @cache
-def _program() -> Path:
+def compile_go(source: Path) -> Path:
     """
-    Compile the load generator. Only the first build is slow, as Go caches it.
+    Compile a program. Only the first build is slow, as Go caches it.
 
     :raises ValueError: with the compiler's output, if compilation fails.
     """
-    program = ROOT / "build" / "benchmarks-grpc"
+    program = ROOT / "build" / f"benchmarks-{source.stem}"
     done = subprocess.run(
-        ["go", "build", "-o", str(program), str(_SOURCE)],
-        env={**os.environ, "GO111MODULE": "off", "GOPATH": str(_GOPATH)},
+        ["go", "build", "-o", str(program), str(source)],
+        env={**os.environ, "GO111MODULE": "off", "GOPATH": str(GOPATH)},
         capture_output=True,
         text=True,
         check=False,
     )
     if done.returncode:
-        raise ValueError(f"{_SOURCE.name} cannot be compiled: {done.stderr.strip()}")
+        raise ValueError(f"{source.name} cannot be compiled: {done.stderr.strip()}")
     return program
 
 
@@ -104,6 +112,6 @@ def run_grpc(port: int, workload: Workload) -> Result:
         settings["authority"] = ssl.DER_cert_to_PEM_cert(authority)
     if isinstance(port, UserPort):
         settings |= {"user": USER, "password": PASSWORD}
-    command = [str(_program())]
+    command = [str(compile_go(_SOURCE))]
     output = run_clients(command, workload.seconds + 60, json.dumps(settings))
     return read_output(output)

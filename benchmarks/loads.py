@@ -15,6 +15,7 @@ from benchmarks.library import TUNED, LibraryCalls
 from benchmarks.load import Load
 from benchmarks.locks import Handovers
 from benchmarks.measurements import Measurement, Setting
+from benchmarks.one_at_a_time import OneAtATime
 from benchmarks.recovery import Recovery, Restart
 from benchmarks.relay_server import Link
 from benchmarks.requests import TOKEN, Kind
@@ -425,8 +426,9 @@ HANDOVERS = tuple(
     for waiters in (10, 100, 1500)
 )
 
-#: Groups of scenarios, with a fault, a large store or a slow network.
+#: Groups of scenarios, with an idle cluster, a fault, a large store or a slow network.
 SCENARIOS: dict[str, tuple[Scenario, ...]] = {
+    "one-at-a-time": (OneAtATime("idle", "one at a time", _DURABLE),),
     "crashes": (Failover("failover", "leader killed", _STORES),),
     "overload": tuple(
         overload.Overload(

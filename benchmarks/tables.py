@@ -289,6 +289,23 @@ def _scenarios(results: Results, title: str, scenarios: Sequence[Scenario]) -> T
     return Table(title, rows)
 
 
+def _one_at_a_time(
+    results: Results, title: str, scenarios: Sequence[Scenario]
+) -> Table:
+    """Return a row for each operation, with etcd's time divided by hraftd's."""
+    [scenario] = scenarios
+    systems = results.contenders(scenario.name)
+    rows = [["Operation", *systems, "Ratio"]]
+    for name, label in scenario.LABELS.items():
+        if results.summary(scenario.name, "hraftd", name) is not None:
+            cells = (results.summary(scenario.name, each, name) for each in systems)
+            ratio = results.ratio(scenario.name, "etcd", "hraftd", name)
+            rows.append(
+                [label[0].upper() + label[1:], *map(_median, cells), _range(ratio)]
+            )
+    return Table(title, rows)
+
+
 def library_table(results: Results) -> Table:
     """Return a row for each contender of the library scenario."""
     rows = [["Callers", "System", "Calls/s", "Median, ms", "Ratio", _TARGET]]
@@ -341,7 +358,12 @@ def tables(results: Results) -> list[Table]:
         _beside_pysyncobj(results),
         library_table(results),
     ]
+    builders = {
+        "one-at-a-time": _one_at_a_time,
+        "overload": _overload,
+        "secure-overload": _overload,
+    }
     for name, group in SCENARIOS.items():
-        build = _overload if name.endswith("overload") else _scenarios
+        build = builders.get(name, _scenarios)
         found.append(build(results, name.replace("-", " ").capitalize(), group))
     return [table for table in found if len(table.rows) > 1]

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from benchmarks.clients import aetcd_version, run_client
+from benchmarks.loads import MEASUREMENTS
 from benchmarks.locks import Handovers
 from benchmarks.measurements import Setting, Trial
 from benchmarks.systems import SYSTEMS
@@ -36,6 +37,17 @@ def test_client_benchmark_reports_results_only_if_its_requests_succeed(
         for method in ("set", "get", "local-get"):
             figures = run_client(client, method, 2, port, 0.1)
             assert figures["rate"] > 0 < figures["cpu_us"]
+
+
+def test_every_single_operation_is_timed_on_both_systems(tmp_path: Path) -> None:
+    scenario, systems = MEASUREMENTS["idle"], [SYSTEMS["hraftd"], SYSTEMS["etcd"]]
+    if reason := scenario.why_missing() or systems[1].why_missing():
+        pytest.skip(reason)
+    turns = [*scenario.measure(systems, Trial(1, tmp_path))]
+    assert [turn.contender for turn in turns] == ["hraftd", "etcd"]
+    for turn in turns:
+        assert turn.figures.keys() == scenario.LABELS.keys()
+        assert min(turn.figures.values()) > 0
 
 
 def test_lock_benchmark_drains_its_queue(tmp_path: Path) -> None:
