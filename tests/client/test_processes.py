@@ -134,11 +134,11 @@ def test_mirrors_survive_failover_and_replacement_of_the_cluster(
     trio: list[NodeProcess], processes: ProcessCluster
 ) -> None:
     """
-    If a new cluster replaces the old one, the mirrors hold only the new cluster's keys,
-    even though its index is higher than the last one that they saw.
+    If they follow a new cluster that replaces the old one, the mirrors hold only its
+    keys, even though its index is higher than the last one that they saw.
     """
-    addresses = [node.http for node in trio]
-    twisted = Client(addresses, reactor=background().reactor)
+    options = {"endpoints": [node.http for node in trio], "follow_replacement": True}
+    twisted = Client(**options, reactor=background().reactor)
 
     def exercise_mirrors(client: blocking.Client, mirrors: Sequence[Any]) -> None:
         def have(**expected: str) -> None:
@@ -160,8 +160,8 @@ def test_mirrors_survive_failover_and_replacement_of_the_cluster(
         have(c="3")
 
     async def main() -> None:
-        with blocking.Client(addresses) as client, client.mirror() as first:
-            async with aio.Client(addresses) as other, other.mirror() as second:
+        with blocking.Client(**options) as client, client.mirror() as first:
+            async with aio.Client(**options) as other, other.mirror() as second:
                 third = background().wait(twisted.mirror().__aenter__)
                 mirrors = (first, second, third)
                 await asyncio.to_thread(exercise_mirrors, client, mirrors)
