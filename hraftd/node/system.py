@@ -18,6 +18,8 @@ from hraftd.common.tuning import DEFAULT_TUNING, Tuning
 from hraftd.node.kv.store import KeyValueStore
 from hraftd.node.resources.memory import MemoryLimit, memory_limit
 from hraftd.peers.hello import WIRE_VERSION
+from hraftd.peers.links import PeerLinks
+from hraftd.server.raft_server import RaftServer
 from hraftd.storage.sqlite_storage import SqliteStorage
 
 if TYPE_CHECKING:
@@ -37,6 +39,9 @@ class System:
     #: Creates the storage, given the data directory, the node's id, its reactor, and
     #: ``tuning`` as a keyword argument.
     new_storage: Callable[..., SqliteStorage] = SqliteStorage
+    #: Create the links to the peers, and the server. The laboratory's report events.
+    new_links: Callable[..., PeerLinks] = PeerLinks
+    new_server: Callable[..., RaftServer] = RaftServer
     #: Creates the store. The simulator's reports what it applies.
     new_store: Callable[[Tuning], KeyValueStore] = KeyValueStore
     #: Returns a name for this run of the node; see :mod:`hraftd.peers.hello`.

@@ -132,7 +132,7 @@ def build_node(
     def versions() -> Versions:
         return Versions(system.wire_version, gate.required)
 
-    links: PeerLinks = PeerLinks(
+    links: PeerLinks = system.new_links(
         settings.me.id,
         reactor,
         clock=reactor,
@@ -347,7 +347,7 @@ def _load_server(
     links: PeerLinks,
 ) -> RaftServer:
     try:
-        return RaftServer(
+        return system.new_server(
             settings.me.id,
             storage,
             store,

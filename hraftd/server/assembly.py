@@ -113,6 +113,7 @@ class ServerOptions(Struct, frozen=True, kw_only=True):
     tuning: Tuning
     has_client_urls: bool
     hands_over_to_leave: bool
+    new_round_trips: Callable[[ConsensusModule, IReactorTime], RoundTripTimes]
 
 
 class ServerMethods(Struct, frozen=True, kw_only=True):
@@ -213,7 +214,7 @@ def assemble(
 
     # Peers, and leadership.
     peers = PeerAddressBook(links)
-    round_trips = RoundTripTimes(core, clock)
+    round_trips = options.new_round_trips(core, clock)
     pacing = Pacing(core, clock, wake)
     steady_seconds = options.leases.seconds or clock.seconds
     tick_ages = TickAges(steady_seconds)

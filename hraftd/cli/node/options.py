@@ -37,6 +37,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from hraftd.node.settings import Settings
+    from hraftd.node.system import System
 
 
 def asks_for_json(arguments: Sequence[str]) -> bool:
@@ -64,8 +65,10 @@ class Exit(SystemExit, Exception):
 class Options(NodeUsage):
     """Parses and validates a node's options, and stores them in :attr:`settings`."""
 
-    def __init__(self) -> None:
+    def __init__(self, system: System | None = None) -> None:
         super().__init__()
+        #: What the node is built from, if not the real parts.
+        self.system = system
         self.settings: Settings | None = None
         #: The lowest level that is logged.
         self.log_level = LogLevel.info

@@ -24,6 +24,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from hraftd.cli.node.foreground import run_node, stop_node
+from hraftd.cli.node.options import Options
 from hraftd.lab.children import TEMPORARY
 from hraftd.lab.node.instrumentation import Instrumentation
 from hraftd.lab.node.reports import Reports
@@ -37,7 +38,6 @@ def main() -> None:
     """Run an instrumented node until the parent closes the standard input."""
     instrumentation = Instrumentation(Reports(os.dup(2)))
     os.dup2(1, 2)
-    instrumentation.instrument()
     pipe_closed = threading.Event()
     threading.Thread(
         target=_read_commands, args=[instrumentation, pipe_closed], daemon=True
@@ -45,7 +45,7 @@ def main() -> None:
     sys.argv[0] = "hraftd"
     is_temporary = sys.argv[1] == TEMPORARY
     options = sys.argv[2:] if is_temporary else sys.argv[1:]
-    run_node(options)
+    run_node(options, lambda: Options(instrumentation.system()))
     if is_temporary and pipe_closed.is_set():
         directory = Path(options[-1])
         shutil.rmtree(directory, ignore_errors=True)

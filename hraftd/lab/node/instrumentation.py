@@ -2,8 +2,7 @@
 Node components that report their activity and use a simulated network.
 
 They are thin subclasses of the ordinary components, so the ``hraftd dev`` page shows
-what a real node does. :meth:`Instrumentation.instrument` installs the subclasses before
-the node is created.
+what a real node does. :meth:`Instrumentation.system` makes a node use them.
 """
 
 from __future__ import annotations
@@ -24,12 +23,10 @@ from hraftd.lab.node.labels import (
     server_state,
 )
 from hraftd.lab.states import DiskState, WireState
-from hraftd.node import node, wiring
 from hraftd.node.system import System
 from hraftd.peers.links import PROBE_SECONDS, PeerLinks, ProbeFailed
 from hraftd.peers.outbound import ANSWER_SECONDS, NotConnected
 from hraftd.raft.messages import RequestVote
-from hraftd.server import assembly
 from hraftd.server.monitoring.round_trips import RoundTripTimes
 from hraftd.server.raft_server import RaftServer
 from hraftd.server.timers import TICK
@@ -73,18 +70,13 @@ class Instrumentation:
         self._is_poll_scheduled = False
         self._state_reported_at = 0.0
 
-    def instrument(self) -> None:
-        """Patch the node's modules to use the instrumented classes below."""
-        system = partial(System, new_storage=partial(_Storage, self))
-        for module, name, replacement in (
-            (wiring, "PeerLinks", partial(_Links, self)),
-            (wiring, "RaftServer", partial(_Server, self)),
-            (node, "System", system),
-            (assembly, "RoundTripTimes", partial(_RoundTripTimes, self)),
-        ):
-            # A class that is now built elsewhere would silently stay as it is.
-            assert hasattr(module, name), f"{module.__name__} does not use {name}"
-            setattr(module, name, replacement)
+    def system(self) -> System:
+        """Return a system that builds a node from the instrumented classes below."""
+        return System(
+            new_storage=partial(_Storage, self),
+            new_links=partial(_Links, self),
+            new_server=partial(_Server, self),
+        )
 
     def apply_change(
         self,
@@ -360,7 +352,8 @@ class _Server(RaftServer):
     """A server that reports its state and the messages that it receives."""
 
     def __init__(self, lab: Instrumentation, *arguments: Any, **options: Any) -> None:
-        super().__init__(*arguments, **options)
+        new_round_trips = partial(_RoundTripTimes, lab)
+        super().__init__(*arguments, **options, new_round_trips=new_round_trips)
         self._lab = lab
         self._ticks = 0
         lab.watch(self)
