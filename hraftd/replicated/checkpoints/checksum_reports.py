@@ -31,8 +31,6 @@ if TYPE_CHECKING:
 
     from hraftd.replicated.upgrades.edits import Report
 
-_CAUSE = "a command is not deterministic, or its code was changed"
-
 
 def _is_independent(member: str, report: Report) -> bool:
     return report.source in ("", member)
@@ -142,13 +140,16 @@ class ChecksumReports:
         for (name, _), members in groups.items():
             if _is_majority(len(members), voters):
                 assert self._latest is not None
-                theirs = self._reports[members[0]].version
+                own, theirs = self._latest, self._reports[members[0]]
+                remedy = "Fix the class"
+                if own.python_differs(theirs):
+                    remedy = f"Run Python {theirs.python}, or fix the class"
                 return (
                     f"this member's copy of {self._field(name)} differs from the "
-                    f"majority's ({', '.join(members)}): {_CAUSE}. Fix the class; if "
-                    "this happens again, delete this member's data directory and let "
-                    "it rejoin, after removing it from the cluster with hraftd remove"
-                    f"{self._latest.version.advice([name], theirs)}"
+                    f"majority's ({', '.join(members)}): {own.why_differs(theirs)}. "
+                    f"{remedy}; if this happens again, delete this member's data "
+                    "directory and let it rejoin, after removing it from the cluster "
+                    f"with hraftd remove{own.version.advice([name], theirs.version)}"
                 )
         return None
 
@@ -213,9 +214,9 @@ class ChecksumReports:
                 if other == self._member
                 else f"{other}'s"
             )
-            + f": {_CAUSE}"
+            + f": {self._latest.why_differs(self._reports[other])}"
             for other, checksums in sorted(self._differing.items())
-            if other in members
+            if other in members and self._latest
         ]
         if found and self._latest and not _is_independent(self._member, self._latest):
             found.append(

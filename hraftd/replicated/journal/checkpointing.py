@@ -13,6 +13,7 @@ parts of the object (:mod:`hraftd.replicated.checkpoints.codec`).
 from __future__ import annotations
 
 from itertools import chain, islice
+from platform import python_version
 from typing import TYPE_CHECKING, Any
 
 from attrs import define, field, frozen
@@ -162,9 +163,8 @@ class Checkpointer[State]:
             return None
         finally:
             self.is_encoding = False
-        return Report(
-            position, checksums, [], application.stored_version, contents.source
-        )
+        version = application.stored_version
+        return Report(position, checksums, [], version, contents.source, python_version())
 
     def check_unchanged(self, contents: Contents[State]) -> Iterator[None]:
         """Log an error if the object has changed since a checkpoint, without a call."""
@@ -198,7 +198,7 @@ class Checkpointer[State]:
         chunks, zoned = yield from self._encode_object(contents.state)
         checksums = yield from codec.inventory(contents.state, audit.inspect)
         version = self._application.stored_version
-        report = Report(position, checksums, [*audit.in_use], version, contents.source)
+        report = Report(position, checksums, [*audit.in_use], version, contents.source, python_version())
         self._versions.forget_retired(contents.ledger)
         header = CheckpointHeader(
             ledger=contents.ledger,

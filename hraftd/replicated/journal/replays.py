@@ -161,7 +161,7 @@ class Replay:
             ]
             if paths:
                 self._refuse(
-                    self._difference(paths),
+                    f"{self._difference(paths)}: {report.why_differs(expected)}",
                     report.version.advice(paths, expected.version),
                 )
             if expected.checksums.keys() <= report.checksums.keys():
@@ -184,10 +184,8 @@ class Replay:
             other = "the copy it had before it restarted"
         first, *rest = paths
         also = f" (and of {', '.join(rest)})" if rest else ""
-        return (
-            f"this member's copy of {self._application.name}.{first}{also} differs "
-            f"from {other}: a command is not deterministic, or its code was changed"
-        )
+        name = self._application.name
+        return f"this member's copy of {name}.{first}{also} differs from {other}"
 
     def _refuse(self, reason: str, advice: str = "") -> None:
         if not self._application.accepts_replay:

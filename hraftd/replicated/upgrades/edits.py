@@ -107,6 +107,21 @@ class Report(msgspec.Struct, array_like=True, frozen=True):
     #: The member that computed the object, or has had it confirmed since. Releases up
     #: to 0.8.0 omit this, and ignore it.
     source: str = ""
+    #: The version of Python on that member; empty in the reports of earlier releases.
+    python: str = ""
+
+    def python_differs(self, other: Report) -> bool:
+        return other.python not in ("", self.python)
+
+    def why_differs(self, other: Report) -> str:
+        """Return the possible causes of a difference from another copy."""
+        cause = "a command is not deterministic, or its code was changed"
+        if not self.python_differs(other):
+            return cause
+        return (
+            f"a result depends on the version of Python, which is {self.python} here "
+            f"and was {other.python} for that copy, or {cause}"
+        )
 
 
 def accepted_changes(cls: type) -> list[str]:
