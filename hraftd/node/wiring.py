@@ -51,9 +51,7 @@ from hraftd.node.warnings import NodeWarnings
 from hraftd.node.web.site import HttpSite, SiteOptions
 from hraftd.peers.hello import Versions
 from hraftd.peers.inbound import PeerFactory
-from hraftd.peers.links import PeerLinks
 from hraftd.server.identity.comparison import decode_recovery
-from hraftd.server.raft_server import RaftServer
 from hraftd.storage.memory_storage import MemoryStorage
 
 if TYPE_CHECKING:
@@ -70,7 +68,9 @@ if TYPE_CHECKING:
     from hraftd.node.status import NodeStatus
     from hraftd.node.system import System
     from hraftd.node.web.access.audit import AuditLog
+    from hraftd.peers.links import PeerLinks
     from hraftd.security.credentials import NodeSecurity
+    from hraftd.server.raft_server import RaftServer
     from hraftd.storage.sqlite_storage import SqliteStorage
 
 

@@ -64,7 +64,6 @@ from hraftd.server.membership.address_book import PeerAddressBook
 from hraftd.server.membership.changes import MembershipChanges
 from hraftd.server.membership.voter_management import VoterManager
 from hraftd.server.monitoring.replica_checks import ReplicaChecks
-from hraftd.server.monitoring.round_trips import RoundTripTimes
 from hraftd.server.monitoring.slowness import SlowParts
 from hraftd.server.monitoring.stats import ServerStats
 from hraftd.server.monitoring.status_log import StatusLog
@@ -97,6 +96,7 @@ if TYPE_CHECKING:
     from hraftd.raft.ready import Timing
     from hraftd.server.leadership.leases import LeasePolicy
     from hraftd.server.membership.voter_management import VotePolicy
+    from hraftd.server.monitoring.round_trips import RoundTripTimes
     from hraftd.server.problems import Advise
     from hraftd.server.snapshots.lifecycle import SnapshotPolicy
 

@@ -51,9 +51,13 @@ def test_each_side_checks_the_names_of_the_other(
 
 
 @pytest.mark.skipif("_ssl" in sys.builtin_module_names, reason="OpenSSL is built in")
+@pytest.mark.parametrize("is_tested", [True, False])
 def test_request_for_a_certificate_names_the_authorities(
-    files: CertificateFiles,
+    files: CertificateFiles, monkeypatch: pytest.MonkeyPatch, is_tested: bool
 ) -> None:
+    """On a version of Python whose objects we have not checked, it names none."""
+    if not is_tested:
+        monkeypatch.setattr("hraftd.security.authority_names._TESTED_VERSIONS", ())
     # This version does not encrypt the request.
     own = OwnCertificates(files._replace(max_version=ssl.TLSVersion.TLSv1_2))
     hello, response = ssl.MemoryBIO(), ssl.MemoryBIO()
@@ -63,4 +67,4 @@ def test_request_for_a_certificate_names_the_authorities(
     ):
         with suppress(ssl.SSLWantReadError):
             side.do_handshake()
-    assert b"the second authority" in response.read()
+    assert (b"the second authority" in response.read()) == is_tested

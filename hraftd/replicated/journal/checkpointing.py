@@ -164,7 +164,9 @@ class Checkpointer[State]:
         finally:
             self.is_encoding = False
         version = application.stored_version
-        return Report(position, checksums, [], version, contents.source, python_version())
+        return Report(
+            position, checksums, [], version, contents.source, python_version()
+        )
 
     def check_unchanged(self, contents: Contents[State]) -> Iterator[None]:
         """Log an error if the object has changed since a checkpoint, without a call."""
@@ -198,7 +200,14 @@ class Checkpointer[State]:
         chunks, zoned = yield from self._encode_object(contents.state)
         checksums = yield from codec.inventory(contents.state, audit.inspect)
         version = self._application.stored_version
-        report = Report(position, checksums, [*audit.in_use], version, contents.source, python_version())
+        report = Report(
+            position,
+            checksums,
+            [*audit.in_use],
+            version,
+            contents.source,
+            python_version(),
+        )
         self._versions.forget_retired(contents.ledger)
         header = CheckpointHeader(
             ledger=contents.ledger,
