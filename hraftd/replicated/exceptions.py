@@ -58,7 +58,7 @@ class Raised(msgspec.Struct, frozen=True, omit_defaults=True):
     args: list[Any]
     attributes: dict[str, Any]
     #: The path of each tuple in ``[args, attributes]``, inner tuples first. Releases up
-    #: to 1.4.0 omit this, and ignore it.
+    #: to 1.4.0 did not store this.
     tuples: list[list[int | str]] = []
 
 

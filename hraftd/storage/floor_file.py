@@ -38,7 +38,7 @@ class _Slot(msgspec.Struct, frozen=True):
     number: int
     cluster: str | None
     floors: dict[str, Position]
-    #: 1.0.0 ignores this field, and drops it at its next write.
+    #: The files of 1.0.0 lack this field.
     lineage: Lineage | None = None
 
 

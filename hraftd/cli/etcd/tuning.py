@@ -69,7 +69,7 @@ def _origins(flags: Mapping[str, str]) -> str:
 
 
 def _log_format(flags: Mapping[str, str]) -> str:
-    """Return the log's format. Up to 1.1.0, a node started with any value."""
+    """Return the log's format. An unknown one does not keep a node from starting."""
     given = flags.get("log-format", "console")
     if given not in ("json", "console", "text"):
         note = f"--log-format is ignored: expected json or console, not {given!r}"

@@ -234,7 +234,7 @@ class KeyService:
         Make earlier revisions unreadable. Nodes free their memory by themselves.
 
         This affects every client, so it has no effect unless the user may write all
-        keys. A secure cluster refuses no user, since releases up to 0.7.0 did not.
+        keys. A secure cluster still reports success to any of its users.
         """
         backend = self._backend
         user = request.as_user

@@ -4,8 +4,7 @@ The JSON form of what a remote call has returned or raised.
 An encoded outcome is one byte that tells which of the two it is, followed by JSON.
 A result may be followed by the response's next fields: its zone tree
 (:mod:`hraftd.replicated.encoding.json_zones`), and whether it is lossy
-(:mod:`hraftd.replicated.encoding.result_types`). Release 0.5.0 passes them on
-unchanged.
+(:mod:`hraftd.replicated.encoding.result_types`).
 """
 
 from __future__ import annotations

@@ -94,8 +94,8 @@ class Report(msgspec.Struct, array_like=True, frozen=True):
     """
     What a version of the class saw in a member's copy, at a position in the journal.
 
-    Releases up to 0.5.0 ignore ``in_use`` and ``version``. Their checksums have keys of
-    another form, so their reports and ours have nothing in common to compare.
+    The stored reports of releases up to 0.5.0 have keys of another form, so they and
+    ours have nothing in common to compare.
     """
 
     position: int
@@ -105,7 +105,7 @@ class Report(msgspec.Struct, array_like=True, frozen=True):
     in_use: list[str] = []
     version: ClassVersion = ClassVersion()
     #: The member that computed the object, or has had it confirmed since. Releases up
-    #: to 0.8.0 omit this, and ignore it.
+    #: to 0.8.0 did not store this.
     source: str = ""
     #: The version of Python on that member; empty in the reports of earlier releases.
     python: str = ""

@@ -55,7 +55,7 @@ class Manifest(msgspec.Struct, frozen=True, dict=True):
 
     commands: dict[str, Signature]
     state: Schema
-    #: Release 0.5.0 does not announce this, and ignores it.
+    #: Empty in the journals of release 0.5.0.
     version: ClassVersion = ClassVersion()
 
     def refusals(

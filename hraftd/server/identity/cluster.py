@@ -25,8 +25,7 @@ if TYPE_CHECKING:
 TO_JOIN = ""
 
 #: Stored in place of a cluster id, followed by the founder that this node has promised
-#: to follow. Version 0.1.0 treats the value as a cluster id, so it refuses to start
-#: without ``--join``, and with ``--join`` refuses to join another cluster.
+#: to follow.
 _FOUNDED_BY = "one founded by "
 
 

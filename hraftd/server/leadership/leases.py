@@ -21,9 +21,7 @@ program that embeds servers with a shorter timeout must give all of them the sam
 timeout.
 
 The lease also ends when the leader tells another server to start an election, because
-the followers vote for that server at once. Servers running earlier versions of hraftd
-forget on restart that they have heard from a leader, so their responses do not count
-towards a lease.
+the followers vote for that server at once.
 
 hraftd does not use the alternative in `LeaseGuard <https://arxiv.org/abs/2512.15659>`__
 (2025), where a new leader is elected at once but delays its first commits. That helps

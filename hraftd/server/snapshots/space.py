@@ -198,8 +198,8 @@ class SnapshotRoom:
         This uses the previous measurement and starts the next, so that chunks stay in
         order. The first chunk may therefore be accepted although the rest is not.
 
-        :raises DiskStalled: if the snapshot does not fit. Leaders of all releases since
-            0.4.0 understand this error, and send the chunk again later.
+        :raises DiskStalled: if the snapshot does not fit. The leader then sends the
+            chunk again later.
         """
         measure = self._storage.room_to_receive
         if measure is None or size <= self._small_bytes:
