@@ -19,7 +19,6 @@ from tests.client.real_world import (
     leave,
     record_requests,
     take,
-    without_sets,
 )
 
 
@@ -54,12 +53,12 @@ def test_dead_waiter_never_makes_a_request_for_a_free_lock_fail(wait, delay):
     assert world.result_of(world.other.lock("job", 9, wait=wait).acquire(), delay + 0.1)
 
 
-def queue_up(world, kinds, granted, monkeypatch, work=None):
+def queue_up(world, kinds, granted, work=None):
     """
     Add a waiter for each letter.
 
     ``L`` and ``M`` are two live clients, and ``D`` is one that dies. Each ``S`` is a
-    separate client, and so is each ``O``, which is old and ignores roll calls.
+    separate client.
     """
 
     async def take_lock(client, place):
@@ -69,14 +68,10 @@ def queue_up(world, kinds, granted, monkeypatch, work=None):
 
     clients = {kind: world.new_client((A,)) for kind in "LMD"}
     for place, kind in enumerate(kinds):
-        with monkeypatch.context() as patch:
-            if kind in "SO":
-                clients[kind] = world.new_client((A,))
-            if kind == "O":
-                clients[kind].watch = without_sets(clients[kind].watch)
-                patch.setattr(lock_queue, "_SUFFIX_BYTES", 8)
-            Deferred.fromCoroutine(take_lock(clients[kind], place))
-            world.pass_time(0.03, step=0.01)
+        if kind == "S":
+            clients[kind] = world.new_client((A,))
+        Deferred.fromCoroutine(take_lock(clients[kind], place))
+        world.pass_time(0.03, step=0.01)
     world.pass_time(0.05)
     clients["D"]._session.connections.exchange = lambda *_: Deferred()
 
@@ -84,12 +79,12 @@ def queue_up(world, kinds, granted, monkeypatch, work=None):
 @pytest.mark.medium
 @pytest.mark.parametrize(
     "kinds",
-    ["D" * 40 + "L", "DL" * 10, "DDOLDOLL", "DSSDS", "LDDLODL", "LM" * 10 + "DLSML"],
+    ["D" * 40 + "L", "DL" * 10, "DDSLDSLL", "DSSDS", "LDDLSDL", "LM" * 10 + "DLSML"],
 )
-def test_dead_waiters_cost_a_few_seconds_and_nobodys_place(kinds, monkeypatch):
+def test_dead_waiters_cost_a_few_seconds_and_nobodys_place(kinds):
     world, granted = RealWorld(), []
     holder = take(world, world.client.lock("job", 60))
-    queue_up(world, kinds, granted, monkeypatch)
+    queue_up(world, kinds, granted)
     leave(world, holder)
     # The stall is noticed at the next renewal, and two seconds of grace follow.
     live = [place for place, kind in enumerate(kinds) if kind != "D"]
@@ -98,11 +93,11 @@ def test_dead_waiters_cost_a_few_seconds_and_nobodys_place(kinds, monkeypatch):
 
 
 @pytest.mark.medium
-@pytest.mark.parametrize("kinds", ["DSLODLS", "DLMLDOML"])
-def test_roll_call_keeps_the_entries_of_live_waiters(kinds, monkeypatch):
+@pytest.mark.parametrize("kinds", ["DSLSDLS", "DLMLDSML"])
+def test_roll_call_keeps_the_entries_of_live_waiters(kinds):
     world, granted = RealWorld(), []
     holder = take(world, world.client.lock("job", 60))
-    queue_up(world, kinds, granted, monkeypatch, work=Deferred())
+    queue_up(world, kinds, granted, work=Deferred())
     entries = world.result_of(world.client.list("job/waiting/")).items
     leave(world, holder)
     world.until(lambda: granted == [1])
@@ -113,10 +108,10 @@ def test_roll_call_keeps_the_entries_of_live_waiters(kinds, monkeypatch):
     assert [item.key for item in queue] == live[1:]
 
 
-def test_waiter_that_returns_after_a_pause_regains_the_first_place(monkeypatch):
+def test_waiter_that_returns_after_a_pause_regains_the_first_place():
     world, granted = RealWorld(), []
     holder = take(world, world.client.lock("job", 60))
-    queue_up(world, "S", granted, monkeypatch)
+    queue_up(world, "S", granted)
     paused = f"job/waiting/{0:016x}-0"
     world.result_of(world.client.set(paused, "has missed a roll call"))
     world.pass_time(0.1)
@@ -128,10 +123,10 @@ def test_waiter_that_returns_after_a_pause_regains_the_first_place(monkeypatch):
 
 
 @pytest.mark.medium
-def test_waiters_of_one_client_share_their_renewals(monkeypatch):
+def test_waiters_of_one_client_share_their_renewals():
     world, granted, waiters = RealWorld(), [], 20
     holder = take(world, world.client.lock("job", 600))
-    queue_up(world, "L" * waiters, granted, monkeypatch)
+    queue_up(world, "L" * waiters, granted)
     before = world.result_of(world.client.list("job/waiting/"))
     world.pass_time(4 * lock_queue.LONGEST_PAUSE, step=0.25)
     after = world.result_of(world.client.list("job/waiting/"))
@@ -254,10 +249,10 @@ def test_queue_lists_only_its_waiters():
     assert world.result_of(world.client.list("job/waiting/")).items == ()
 
 
-def test_waiters_ignore_other_keys_that_begin_with_those_they_watch(monkeypatch):
+def test_waiters_ignore_other_keys_that_begin_with_those_they_watch():
     world, granted = RealWorld(), []
     holder = take(world, world.client.lock("job", 60))
-    queue_up(world, "SSSS", granted, monkeypatch)
+    queue_up(world, "SSSS", granted)
     entries = world.result_of(world.client.list("job/waiting/")).items
     for key in "job2", f"{entries[1].key}/note":
         world.result_of(world.client.set(key, lock_queue._ROLL_CALL))
@@ -314,7 +309,7 @@ def test_one_dead_waiter_costs_about_a_second(kinds, seconds, monkeypatch):
             return sleep(world.clock, seconds).__await__()
 
     holder = take(world, world.client.lock("job", 60))
-    queue_up(world, kinds, granted, monkeypatch, Work())
+    queue_up(world, kinds, granted, Work())
     times.append(world.clock.seconds())
     leave(world, holder)
     live = [place for place, kind in enumerate(kinds) if kind != "D"]
