@@ -148,7 +148,9 @@ def build_node(
     )
     storage = _open_storage(settings, reactor, system, store)
     cleanup.push_async_callback(storage.close)
-    server = _load_server(settings, reactor, system, events, storage, store, links)
+    server: RaftServer = _load_server(
+        settings, reactor, system, events, storage, store, links
+    )
     recovery = MarkerFile(settings.data_dir, "recovery").read()
     server.lineage.record_recovery(decode_recovery(recovery))
     watch_for_undone_restore(server, store)
@@ -156,7 +158,9 @@ def build_node(
     new_agent = partial(ports.new_agent, server)
 
     # The gateway, which serves clients' requests in any protocol.
-    gate = VersionGate(server, store, links.last_version, system.wire_version)
+    gate: VersionGate = VersionGate(
+        server, store, links.last_version, system.wire_version
+    )
     quota_limit = QuotaLimit(settings, memory, server, store)
     replicas = ReplicaMonitor(server, store, settings.data_dir, links.last_version)
     gateway = Gateway(
