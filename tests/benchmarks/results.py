@@ -51,7 +51,7 @@ def results(*turns: dict[str, Any], problems: Sequence[str] = ()) -> Results:
 def everything() -> Results:
     """Return a run in which every contender has the same figures."""
     figures = {"rate": 1000.0, "cpu_us": 100.0, "failover_s": [1.0], "catch_up_s": 1.0}
-    figures |= {"goodput": 80.0, "lost_leases": 0, "recovery_s": 0.1}
+    figures |= {"goodput": 80.0, "lost_leases": 0, "recovery_s": 0.1, "get_ms": 1.0}
     others = BASELINE, OTHER_CHECKOUT, "blocking"
     return results(
         *(
