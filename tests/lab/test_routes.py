@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import json
+import os
 import re
 import shlex
 import shutil
+import signal
 import subprocess
 import sys
 from contextlib import closing
@@ -190,6 +192,24 @@ def test_nodes_can_be_killed_restarted_paused_and_resumed(
         laboratory.status()
     change("node1", "up")
     assert "Traceback" not in laboratory.dev.text
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="needs SIGSTOP")
+def test_silent_node_is_not_said_to_be_paused_or_resumed() -> None:
+    laboratory = Laboratory()
+    pid = pids_of(laboratory.dev)["node1"]
+
+    def texts() -> list[str | None]:
+        return [event.get("text") for event in laboratory.events()]
+
+    try:
+        os.kill(pid, signal.SIGSTOP)
+        until(lambda: "node1 has stopped reporting" in texts(), "it is silent")
+        os.kill(pid, signal.SIGCONT)
+        until(lambda: "node1 reports again" in texts(), "it is back")
+    finally:
+        os.kill(pid, signal.SIGCONT)
+        laboratory.end()
 
 
 def test_node_that_is_restarted_with_the_printed_command_is_shown() -> None:
