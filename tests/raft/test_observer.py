@@ -184,7 +184,7 @@ def test_committed_entry_must_be_on_disk_on_a_majority_of_servers() -> None:
 
 
 def test_leader_must_not_commit_entries_of_earlier_terms_by_counting_replicas() -> None:
-    """See figure 8."""
+    """A later leader could still overwrite such an entry (Raft, figure 8)."""
     observer, a, *_ = watched((1, 2), (1, 2), (1,))
     a._take_role(Leader(a))
     a.commit_index = 2

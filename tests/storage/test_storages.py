@@ -41,7 +41,7 @@ def test_storage_provides_istorage(disk: Disk) -> None:
 
 class TestLog:
     def test_saved_state_survives_a_restart(self, disk: Disk) -> None:
-        """See PySyncObj 84 and 201."""
+        """The term and vote are saved with the log (PySyncObj issues 84 and 201)."""
         assert disk.restart() == PersistentState()
         disk.save([Entry(1, 1, MEMBERS)], HardState(1, NODE), cluster_id=CLUSTER)
         disk.save([Entry(2, 1, NoOp()), *commands(3, 2)])

@@ -157,7 +157,7 @@ class TestTornTail:
             assert reload(copy) == crash.states[whole], length
 
     def test_save_after_a_torn_tail_survives_the_next_crash(self, crash: Crash) -> None:
-        """See amelie 17."""
+        """A torn write must not hide the saves that follow it (amelie issue 17)."""
         copy = torn(crash)
         database = Database(copy, NODE)
         states = [database.open()]

@@ -96,7 +96,7 @@ def test_object_counts_once_a_command_has_run(new):
     assert accepts(unused, backup)
 
 
-def test_descent_counts_in_one_direction(new):
+def test_cluster_accepts_backups_of_its_sources_but_not_of_its_copies(new):
     first, second, third = new(), new(), new()
     oldest = backup_of(first)
     assert accepts(second, oldest)

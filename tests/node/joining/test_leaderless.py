@@ -17,8 +17,8 @@ from hraftd.common.spelling import NATIVE
 from hraftd.node import diagnosis
 from hraftd.node.diagnosis import OwnState, diagnose
 from hraftd.node.joining.leaderless import (
-    LONG,
     QUERY_SECONDS,
+    UNREACHABLE_GRACE_SECONDS,
     LeaderlessDiagnosis,
 )
 from hraftd.node.status import NodeStatus
@@ -210,7 +210,7 @@ class DiagnosisTests(SynchronousTestCase):
 
         self.group.cut(*"abc")
         self.network.sites.clear()
-        self.seconds(LONG - 5)
+        self.seconds(UNREACHABLE_GRACE_SECONDS - 5)
         assert "restart it with --join" in (self.c.status().leaderless or "")
         assert advice() == 0
         self.seconds(20)
