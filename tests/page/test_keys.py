@@ -316,11 +316,13 @@ def test_everything_of_a_user_goes_with_their_rights_or_their_session(
 
     def hraftd(*words: str) -> str:
         line = [command("hraftd"), *words]
+        if words[0] == "user":
+            line += "--endpoint", node.http
         return subprocess.run(line, check=True, capture_output=True, text=True).stdout
 
     hraftd("secure", secure)
-    users = [hraftd("user", secure, name, "write:hr/") for name in ("ann", "bob")]
     node = processes.prepare("secure", options=["--secure", secure])
+    users = [hraftd("user", secure, name, "write:hr/") for name in ("ann", "bob")]
     node.launch()
     until(lambda: "HTTP on" in node.log, "it listens")
     page = new_page(f"https://{node.http}/", ignore_https_errors=True)

@@ -15,8 +15,8 @@ Suggested reading order:
 5. :mod:`.checks`: the manual's promises, and how each is checked.
 6. :mod:`.situations` and :mod:`.probes`: the rare cases that schedules must reach.
 
-What is not simulated: TLS, authentication, the blocking and asyncio clients, the
-command line, signals, forks, and races between threads.
+What is not simulated: TLS, the blocking and asyncio clients, the command line, signals,
+forks, and races between threads.
 
 A schedule contains the following:
 

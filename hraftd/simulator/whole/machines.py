@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import os
 import shutil
+from contextlib import nullcontext
 from enum import Enum
 from functools import cached_property, partial
 from math import inf
@@ -37,6 +38,7 @@ from hraftd.simulator.whole.checks.timeline import (
 )
 from hraftd.simulator.whole.long_work import LongWork
 from hraftd.simulator.whole.probes import Probes, after, alongside, before
+from hraftd.simulator.whole.security import directory_of, leaving_out_tls
 from hraftd.simulator.whole.situations import Situation
 from hraftd.simulator.whole.system.disk import SimulatedStorage
 from hraftd.simulator.whole.system.reactor import SimulatedReactor
@@ -135,6 +137,8 @@ class NodeOptions:
     application: str | None
     #: Whether nodes start as ``hraftd-etcd``, and without :attr:`words`.
     has_etcd_flags: bool = False
+    #: Whether nodes have a security directory; see :mod:`.security`.
+    is_secure: bool = False
 
     @property
     def is_in_memory(self) -> bool:
@@ -401,6 +405,8 @@ class Machine:
             words += ["--expect", str(self.expects)]
         if self.is_nonvoter:
             words.append("--nonvoter")
+        if shared.is_secure:
+            words += ["--secure", str(directory_of(self.data_dir))]
         words += shared.words
         if (quota := self.cluster.quota).is_unequal:
             words += ["--quota", f"{quota.quota_of(int(self.id[-1])):.0f}"]
@@ -564,7 +570,9 @@ class RunningNode:
     def start(self) -> None:
         with self.program.running():
             try:
-                self.node.startService()
+                is_secure = self._cluster.options.is_secure
+                with leaving_out_tls() if is_secure else nullcontext():
+                    self.node.startService()
             except CannotStart as error:
                 self.fail(f"cannot start: {error}")
                 return

@@ -70,6 +70,8 @@ class Plan:
     has_balancer: bool = False
     #: Whether the nodes have etcd's flags, and the operator only manages etcd's users.
     has_etcd_users: bool = False
+    #: Whether the nodes are secure, and the operator only manages their users.
+    has_secure_users: bool = False
 
     @property
     def fills_quota(self) -> bool:
@@ -560,6 +562,11 @@ def _etcd_users(plan: Plan, rng: Random) -> Plan:
     )
 
 
+def _secure_users(plan: Plan, rng: Random) -> Plan:
+    """Remove the users of a secure cluster, while nodes miss those changes."""
+    return evolve(_etcd_users(plan, rng), has_etcd_users=False, has_secure_users=True)
+
+
 #: Each theme's function, and its relative frequency.
 THEMES: dict[str, tuple[Callable[[Plan, Random], Plan], int]] = {
     "anything": (_anything, 6),
@@ -593,4 +600,5 @@ THEMES: dict[str, tuple[Callable[[Plan, Random], Plan], int]] = {
     "wrong starts": (_wrong_starts, 1),
     # Only on request, because a random theme would change every recorded seed.
     "new release": (_new_release, 0),
+    "secure users": (_secure_users, 0),
 }

@@ -108,6 +108,9 @@ class Promise(Enum):
     #: after it began, and denied only if not. A watch gets no event of a put that began
     #: after its user had lost the right. A node that root has not added gets no entry.
     RIGHTS = "etcd's users can do what their roles allow, and nothing else"
+    #: Once a secure cluster has acknowledged the loss of a right, no write is applied
+    #: with it, and it shows no later value. No node denies a right that is certain.
+    REMOVALS = "a removed user writes nothing more, and reads nothing newer"
     #: A call is judged if a majority has been healthy from 2.5 s before it began. It
     #: must not give up before its timeout, or wait five seconds while the faults stay
     #: the same. If they have not changed at all, it must succeed, as must a raw request
