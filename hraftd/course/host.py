@@ -77,18 +77,25 @@ class Host(Protocol):
         """
         Send a request. It or its response may be lost, late or repeated.
 
-        An AppendEntries may also lose its last entries, and then gets no response.
+        The peer's method returns a response, and you get it together with the very
+        object that you sent. An AppendEntries may also lose its last entries, and then
+        gets no response.
         """
 
     def set_timer(self, seconds: float) -> None:
         """
         Call ``on_timer`` once, after this time. This replaces the previous timer.
 
-        The examiner supports 0.01 to 10 seconds.
+        The examiner supports 0.01 to 10 seconds. Its time is simulated, so a server
+        must not rely on a real clock.
         """
 
     def save(self, state: Saved) -> None:
-        """Write to the disk, which is all that survives a crash."""
+        """
+        Write to the disk, which is all that survives a crash.
+
+        The examiner sees your term, vote and log only here, so save from step 1 on.
+        """
 
     def apply(self, entry: Entry) -> None:
         """Give the state machine the next entry. After a crash it begins again at 1."""

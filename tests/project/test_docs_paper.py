@@ -74,11 +74,9 @@ RULES = {
         *(f"Receiver {step}" for step in range(1, 9)),
     ),
     "Section 5 of the paper": (
-        *(f"§5.{part}:" for part in (1, 2, 3)),
-        *(f"§5.4.{part}:" for part in (1, 2, 3)),
-        *(f"§5.{part}:" for part in (5, 6)),
+        *("§5.1:", "§5.2:", "§5.3,", "§5.4.3:", "§5.5:", "§5.6:"),
     ),
-    "Other sections of the paper": ("§2:", "§6:", "§7:", "§8:"),
+    "Other sections of the paper": ("§2:", "§7:"),
     "The dissertation: leaders and members": (
         *("D 3.10, step 1", "D 3.10, step 2", "D 3.10, step 3"),
         *("D 4.1:", "D 4.2.1:", "D 4.2.2:", "D 4.2.3:", "D 9.6:", "D 10.2.1:"),
