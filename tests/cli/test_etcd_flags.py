@@ -91,8 +91,8 @@ def test_each_flag_of_etcd_is_in_exactly_one_table_and_in_the_manual() -> None:
     listed = [*flags.HONOURED, *flags.IGNORED, *flags.UNSUPPORTED, *flags.RESTRICTED]
     assert sorted(listed) == sorted([*DEFAULTS, *OTHERS])
     page = re.split(r"\n\w+ flags\n-+\n", text_of("docs/reference/etcd-command.rst"))
-    # The manual leaves the list of ignored flags to --help.
-    tables = flags.HONOURED, (), flags.UNSUPPORTED, flags.RESTRICTED
+    # The manual leaves the ignored and unsupported flags to --help.
+    tables = flags.HONOURED, (), flags.RESTRICTED
     for section, names in zip(page[1:], tables, strict=True):
         assert set(names) <= set(re.findall(r"``--([\w-]+)", section))
 
