@@ -58,7 +58,7 @@ def _free_address() -> str:
 
 
 @contextmanager
-def _store(folder: Path, keys: int, value_bytes: int) -> Iterator[str]:
+def store(folder: Path, keys: int, value_bytes: int) -> Iterator[str]:
     """Run a node with this many keys, and yield its address."""
     address = _free_address()
     options = "--id", "a", "--haddr", address, "--raddr", _free_address()
@@ -74,7 +74,7 @@ def _store(folder: Path, keys: int, value_bytes: int) -> Iterator[str]:
             node.terminate()
 
 
-def _run(line: str, folder: Path, address: str) -> tuple[float, float] | None:
+def run(line: str, folder: Path, address: str) -> tuple[float, float] | None:
     """Return a command's seconds and peak megabytes, or ``None`` if it refuses."""
     words = line.split()
     began = time.monotonic()
@@ -93,13 +93,13 @@ def _run(line: str, folder: Path, address: str) -> tuple[float, float] | None:
 def measure(keys: int, value_bytes: int, runs: int = RUNS) -> dict[str, str]:
     """Return each command's median time and memory, for one store."""
     cells = {}
-    with TemporaryDirectory() as name, _store(Path(name), keys, value_bytes) as address:
+    with TemporaryDirectory() as name, store(Path(name), keys, value_bytes) as address:
         folder = Path(name)
         (folder / "two.env").write_text("a=1\nz=1\n", "utf-8")
         template = "{% for it in keys.items() %}{{ it | join(' ') }};\n{% endfor %}"
         (folder / "all.j2").write_text(template, "utf-8")
         for label, line in COMMANDS.items():
-            figures = [it for _ in range(runs) if (it := _run(line, folder, address))]
+            figures = [it for _ in range(runs) if (it := run(line, folder, address))]
             cells[label] = "refused"
             if len(figures) == runs:
                 seconds, megabytes = map(median, zip(*figures, strict=True))
@@ -109,7 +109,7 @@ def measure(keys: int, value_bytes: int, runs: int = RUNS) -> dict[str, str]:
 
 def main() -> None:
     """Print the table as CSV. The reason for each refusal goes to standard error."""
-    columns = [measure(*store) for store in STORES.values()]
+    columns = [measure(*sizes) for sizes in STORES.values()]
     print(",".join(["Command", *(f'"{heading}"' for heading in STORES)]))
     for label in COMMANDS:
         print(",".join([f"``{label}``", *(column[label] for column in columns)]))

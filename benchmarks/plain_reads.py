@@ -30,7 +30,9 @@ _REQUEST = b"GET /key/key HTTP/1.1\r\nHost: localhost\r\nX-Request-Id: %d\r\n\r\
 
 
 @frozen
-class _Load:
+class Load:
+    """Requests that clients send to one node."""
+
     name: str
     #: The first node is the leader.
     node: int
@@ -38,18 +40,25 @@ class _Load:
     requests: int
     #: Whether the requests are identical, so that the node may cache the response.
     is_repeated: bool = True
+    #: Has a placeholder for the number of the request.
+    request: bytes = _REQUEST
+    #: The number after which the requests repeat.
+    period: int = sys.maxsize
+
+    def request_for(self, number: int) -> bytes:
+        return self.request % (0 if self.is_repeated else number % self.period)
 
 
 _LOADS = (
-    _Load("leader, 64 clients", 0, 64, 25_600),
-    _Load("leader, 64 clients, no cache", 0, 64, 12_800, is_repeated=False),
-    _Load("follower, 64 clients", 1, 64, 12_800),
-    _Load("follower, 64 clients, no cache", 1, 64, 12_800, is_repeated=False),
-    _Load("follower, one client", 1, 1, 2000),
+    Load("leader, 64 clients", 0, 64, 25_600),
+    Load("leader, 64 clients, no cache", 0, 64, 12_800, is_repeated=False),
+    Load("follower, 64 clients", 1, 64, 12_800),
+    Load("follower, 64 clients, no cache", 1, 64, 12_800, is_repeated=False),
+    Load("follower, one client", 1, 1, 2000),
 )
 
 
-class _Cluster:
+class Cluster:
     """Three nodes without disks."""
 
     def __init__(self, stack: ExitStack, checkout: Path, *options: str) -> None:
@@ -67,10 +76,15 @@ class _Cluster:
             with Client([f"localhost:{port}"], timeout=60) as client:
                 client.set("key", "x" * 100)
 
+    @property
+    def address(self) -> str:
+        """The leader's HTTP address."""
+        return f"localhost:{self._ports[0]}"
+
     def _seconds(self) -> float:
         return float(sum(sum(it.cpu_times()[:2]) for it in self._processes))
 
-    def measure(self, load: _Load) -> float:
+    def measure(self, load: Load) -> float:
         """Return the nodes' microseconds for each request."""
         address = "127.0.0.1", self._ports[load.node]
         with ExitStack() as stack:
@@ -81,7 +95,7 @@ class _Cluster:
             began = self._seconds()
             for first in range(0, load.requests, load.connections):
                 for number, connection in enumerate(connections, first):
-                    connection.sendall(_REQUEST % (0 if load.is_repeated else number))
+                    connection.sendall(load.request_for(number))
                 for connection in connections:
                     response = connection.recv(4096)
                     assert response.startswith(b"HTTP/1.1 200")
@@ -92,8 +106,8 @@ class _Cluster:
 def main() -> None:
     other = Path(sys.argv[1]) if sys.argv[1:] else ROOT
     with ExitStack() as stack:
-        plain = _Cluster(stack, ROOT)
-        local = _Cluster(stack, other, "--read-level", "local")
+        plain = Cluster(stack, ROOT)
+        local = Cluster(stack, other, "--read-level", "local")
         for load in _LOADS:
             pairs = [(plain.measure(load), local.measure(load)) for _ in range(ROUNDS)]
             ours, theirs = map(median, zip(*pairs, strict=True))

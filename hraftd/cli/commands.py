@@ -77,10 +77,17 @@ COMMANDS = {
         is_long=True,
     ),
     "history": CommandSpec(
-        "show the recent changes of some keys",
+        "show the changes of some keys, or make their history last",
         options="arguments.parsing.history_options",
-        action="client.changes.history",
+        action="client.history.history",
         is_write=False,
+    ),
+    "undo": CommandSpec(
+        "revert one write under a prefix whose history is kept",
+        options="arguments.parsing.undo_options",
+        action="client.history.undo",
+        needs_one_cluster=True,
+        is_write=True,
     ),
     "lock": CommandSpec(
         "run a command while holding a lock",

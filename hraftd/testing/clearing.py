@@ -39,6 +39,8 @@ def clear(endpoint: str) -> None:
             reactor.callFromThread(presence._stop_renewing)
 
     with Client(endpoint, wait_for_nodes=False) as client:
+        for prefix in client.kept_prefixes():
+            client.drop_history(prefix, literal=True)
         # The empty prefix is not allowed.
         for initial in {item.key[0] for item in client.items()}:
             client.delete_prefix(initial, literal=True)

@@ -74,7 +74,7 @@ class TemporaryStore:
 
     def clear(self) -> None:
         """
-        Delete all keys, including locks and etcd's keys and leases.
+        Delete all keys, including locks and etcd's keys and leases, and kept prefixes.
 
         This process stops renewing its ``present`` keys. Mirrors of the blocking and
         asyncio clients are empty when this returns, and a blocking mirror's

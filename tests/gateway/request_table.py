@@ -49,7 +49,8 @@ CONDITIONS = {
 #: Each line of letters gives the answers to the requests below it, in the order of
 #: ``CONDITIONS``. A request that has a gRPC equivalent is made both ways. These nodes
 #: lack etcd's flags, so they answer the last few with "not supported";
-#: :mod:`tests.gateway.test_access` repeats the table with etcd's users.
+#: :mod:`tests.gateway.test_access` repeats the table with etcd's users. These nodes
+#: cannot confirm an erasure to each other, so the one here is invalid.
 TABLE = """
 .. .. ... . .. ... .. ...
     GET /
@@ -69,6 +70,10 @@ TABLE = """
 .. oo .bm . zz h.. dd ...
     GET /key/a
     GET /key
+    GET /history?prefix=h/
+    GET /export?prefix=h/&at=0
+    GET /undo?write=1
+    GET /kept-prefixes
 .. oo llm . rr h.s dd wll
     GET /key/a?level=weak
     GET /key/a?level=lease
@@ -82,6 +87,8 @@ TABLE = """
     PATCH /key/a?forward&ttl=99
     DELETE /key/b?forward
     DELETE /key?forward&prefix=b
+    PUT /kept-prefixes?forward&prefix=h/
+    DELETE /kept-prefixes?forward&prefix=i/
     POST /txn?forward {"then": [{"get": "a"}]}
 .. oo lbm f rr hss dd wll
     POST /call/add {"name": "a"}
@@ -173,6 +180,7 @@ TABLE = """
 .. .. ..m . r. ... .. ...
     POST /v3/auth/authenticate {}
 .. .. ... . .. ... .. ...
+    DELETE /history?forward&prefix=
     GET /users
     PUT /users {}
     POST /v3/auth/enable {}

@@ -45,11 +45,11 @@ LEAST_USER = {
         POST /v3/election/resign /v3/election/leader /v3/election/observe
     """,
     "root": """
-        GET /key /key/a /watch /backup /users
+        GET /key /key/a /watch /backup /users /history /export /undo /kept-prefixes
         POST /key /txn /call/add /query/counts /restore /snapshot /join /leader
-        PUT /key/a /users
+        PUT /key/a /users /kept-prefixes
         PATCH /key/a
-        DELETE /key /key/b /nodes/z
+        DELETE /key /key/b /nodes/z /history /kept-prefixes
         GRPC /v3/maintenance/snapshot
         POST /v3/kv/compaction /v3/maintenance/defragment /v3/maintenance/hashkv
         POST /v3/maintenance/transfer-leadership /v3/cluster/member/add

@@ -2,13 +2,13 @@
 
 import json
 import sys
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from io import BytesIO
 from itertools import takewhile
 
 import pytest
 
-from hraftd import Client
+from hraftd import Client, Refused
 from hraftd.cli.commands import COMMANDS
 from hraftd.node.kv.records import Mark
 from tests.cli.real import run
@@ -30,6 +30,9 @@ get        value   value  mark   mark   mark   mark    record  record value   va
 list       value   value  mark   mark   mark   mark    record  record value   value
 watch      value   value  mark   mark   mark   mark    record  record value   value
 history    value   value  mark   mark   mark   mark    record  record value   value
+lasting    value   -      -      -      -      -       -       -      value   value
+export_at  value   -      -      -      -      -       -       -      value   value
+undo       value   -      -      -      -      -       -       -      value   value
 mirror     value   value  value  value  value  value   record  record value   value
 page       value   value  mark   mark   mark   mark    value   value  value   value
 backup     value   value  mark   mark   mark   mark    record  record value   value
@@ -64,14 +67,16 @@ MARKS = {"lock": "lock", "slot": "lock", "limit": "lock", "present": "presence"}
 
 #: The rows for each command that reads or replaces keys, and the other commands.
 ROWS_OF_COMMANDS = {
-    **{name: [name] for name in ("get", "list", "watch", "history", "backup")},
-    **{name: [name] for name in ("export", "run", "render")},
+    **{name: [name] for name in ("get", "list", "watch", "backup")},
+    **{name: [name] for name in ("undo", "run", "render")},
+    "history": ["history", "lasting"],
+    "export": ["export", "export_at"],
     "import": ["prune"],
     "restore": ["live", "gone"],
 }
 OTHER_COMMANDS = """
     set delete ttl lock present status nodes remove transfer inspect shell dev secure
-    user recover root-token completion manual
+    user role recover root-token completion manual
 """
 
 #: The output of ``md5sum``, which resembles the value of a lock.
@@ -88,6 +93,7 @@ class Store:
         self._audit_log = directory / "audit.log"
         self.node = processes.start("a", options=["--audit-log", str(self._audit_log)])
         self.client = stack.enter_context(Client(self.node.http, timeout=DEADLINE))
+        self.client.keep_history("k/")
         self.start = self.client.set("start", "")
         self._programs = stack.enter_context(ExitStack())
         self.values = self._write()
@@ -151,7 +157,7 @@ class Store:
 
     def audited_keys(self):
         lines = map(json.loads, self._audit_log.read_text().splitlines())
-        return {key for line in lines for key in line.get("keys", ())}
+        return {key for line in lines for key in line.get("keys") or ()}
 
     def end_programs(self):
         self._programs.close()
@@ -183,7 +189,28 @@ def read_watch(store):
 
 
 def read_history(store):
-    return store.json_lines("history")
+    return store.json_lines("history", "--recent")
+
+
+def read_lasting(store):
+    changes = store.client.history("k/").changes
+    return unmarked({it.key: it.value for it in changes})
+
+
+def read_export_at(store):
+    index = store.client.set("end", "")
+    exported = json.loads(store.hraftd("export", "k/", "--at", index))
+    return unmarked({f"k/{name}": value for name, value in exported.items()})
+
+
+def read_undo(store):
+    """Return what ``undo`` would revert, given the last write of each key."""
+    values = {}
+    for item in store.items().values():
+        with suppress(Refused):
+            changes = store.client.undo(item.index, dry_run=True).changes
+            values |= {it.key: it.value for it in changes}
+    return unmarked(values)
 
 
 def read_mirror(store):
@@ -235,6 +262,9 @@ READERS = {
     "list": read_list,
     "watch": read_watch,
     "history": read_history,
+    "lasting": read_lasting,
+    "export_at": read_export_at,
+    "undo": read_undo,
     "mirror": read_mirror,
     "backup": read_backup,
     "export": read_export,

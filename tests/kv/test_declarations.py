@@ -67,6 +67,8 @@ RELEASED = {
     "kv.etcd.batches.EtcdBatch": "7 commands read_bytes",
     "kv.commands.RenewLeases": "7 leases",
     "kv.commands.SetUsers": "8 users",
+    "kv.commands.KeepHistory": "8 prefix is_kept time",
+    "kv.commands.EraseHistory": "8 scopes time",
     "kv.commands.MarkedTransaction": "8 conditions then otherwise mark",
     "kv.etcd.commands.EtcdCommand": "4",
     "kv.etcd.requests.Put": "4 key value lease prev_kv ignore_value ignore_lease",

@@ -72,12 +72,13 @@ KEPT = [
 ]
 
 #: The routes whose responses tell nothing about keys that a request does not change.
+#: The lasting history never has etcd's keys, which are the secrets here.
 WITHOUT_KEYS = (
     "(auth|cluster|lock)/.*|kv/compaction|lease/(grant|revoke|keepalive|leases)"
     "|election/(campaign|proclaim|resign)"
     "|maintenance/(status|alarm|defragment|transfer-leadership)"
     "|status|nodes|leader|join|snapshot|restore|users|events|metrics|healthz|readyz"
-    "|health|livez|version|openapi.json|page|"
+    "|health|livez|version|openapi.json|history|export|undo|kept-prefixes|page|"
 )
 
 

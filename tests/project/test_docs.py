@@ -217,7 +217,8 @@ def test_help_shows_the_real_snapshot_defaults() -> None:
 
 def test_documented_routes_match_the_http_api() -> None:
     """Every API route is listed, and has its own section."""
-    pages = "reference/http-api", "reference/cluster-api", "classes/remote-calls"
+    references = (f"reference/{it}" for it in ("http-api", "cluster-api", "history"))
+    pages = *references, "classes/remote-calls"
     text = "".join(text_of(f"docs/{page}.rst") for page in pages)
     apps = [api.app for api in APIS if api is not PageAPI]
     rules = [rule for app in apps for rule in app.url_map.iter_rules()]

@@ -36,6 +36,8 @@ LIMITS = {
     "Changes": [TUNING.history_changes, TUNING.history_bytes],
     "Previous values": [TUNING.undo_bytes],
     "Unfinished listings": [TUNING.pinned_listings, TUNING.backlog_bytes],
+    "Lasting history": [SHARED.lasting_bytes],
+    "Kept prefixes": [SHARED.lasting_prefixes],
     "Names of deleted keys": [TUNING.deletion_bytes],
     "Idempotency keys": [SHARED.idempotency_keys, SHARED.idempotency_bytes],
     "Pending writes": [TUNING.pending_proposals, TUNING.pending_bytes],

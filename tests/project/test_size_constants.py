@@ -47,6 +47,7 @@ NOT_TUNED = {
     """,
     "a fact about a format or a kind of request": """
         node.gateway.backups.backup_file.BEGINNING_BYTES
+        node.kv.codec.authors._FIELDS
         node.kv.codec.headers.STAMP_BYTES
         node.kv.commands.DIGEST_BYTES
         node.kv.etcd.batches.MAX_PARTS
@@ -78,6 +79,7 @@ NOT_TUNED = {
         node.kv.etcd.view._KEY_OVERHEAD
         node.kv.etcd.view._RANGE_WORK
         node.kv.history._OVERHEAD
+        node.kv.lasting.table._CHANGE_BYTES
         node.kv.records._WIDE_HEADER_BYTES
         node.kv.undo._ENTRY_OVERHEAD
         node.kv.undo._KEY_OVERHEAD
@@ -110,6 +112,9 @@ NOT_TUNED = {
         node.kv.records._SPARE_KEYS
         node.kv.records._TABLE_BYTES_PER_KEY
         server.monitoring.slowness.SLOW_SYNCS
+    """,
+    "a limit on a search that only saves work, and never changes a result": """
+        node.kv.lasting.table._SEARCHED_BYTES
     """,
     "the length of a table that just drops its oldest item": """
         node.gateway.backups.origin._MAX_ORIGINS

@@ -81,6 +81,12 @@ def test_clear_deletes_keys_of_any_name(store: TemporaryStore, client: Client) -
     assert client.list().items == ()
 
 
+def test_clear_drops_the_lasting_history(store: TemporaryStore, client: Client) -> None:
+    client.keep_history("app", literal=True)
+    store.clear()
+    assert client.kept_prefixes() == ()
+
+
 def test_clear_deletes_the_keys_and_leases_of_etcd(store: TemporaryStore) -> None:
     def post(path: str, **body: object) -> Any:
         connection = HTTPConnection(store.endpoint, timeout=DEADLINE)

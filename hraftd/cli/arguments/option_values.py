@@ -81,6 +81,12 @@ def index(text: str) -> int:
     return int(text.strip().strip('"'))
 
 
+def write_name(text: str) -> str:
+    """Parse the name of a write: its index, and its number if it shares that."""
+    number, dot, place = text.strip().partition(".")
+    return f"{index(number)}.{count(place)}" if dot else str(index(number))
+
+
 def path(text: str) -> Path:
     """Parse a non-empty path, and expand a leading ``~``."""
     if not text:

@@ -1,4 +1,4 @@
-"""The commands that print changes: ``watch`` without a program, and ``history``."""
+"""The commands that print changes: ``watch`` without a program, and recent history."""
 
 from __future__ import annotations
 
@@ -63,8 +63,8 @@ async def watch(client: Client, options: Namespace, screen: Screen) -> int:
     return DONE
 
 
-async def history(client: Client, options: Namespace, screen: Screen) -> int:
-    """Print the changes that the cluster still has, up to the present."""
+async def recent_history(client: Client, options: Namespace, screen: Screen) -> None:
+    """Print the changes that the nodes still have in memory, up to the present."""
     selection = Selection("history", options, screen)
     end = (await client.list(options.prefix, limit=1, level=options.level)).index
     changes = await _oldest_watch(client, options, end)
@@ -77,7 +77,6 @@ async def history(client: Client, options: Namespace, screen: Screen) -> int:
                 if event.index <= end and selection.includes(event):
                     _print(event, options, screen)
     screen.error(f"hraftd history: complete from index {start}")
-    return DONE
 
 
 async def _oldest_watch(client: Client, options: Namespace, end: int) -> Watch:

@@ -17,14 +17,22 @@ from hraftd.client.responses import pages
 
 if TYPE_CHECKING:
     from argparse import Namespace
+    from collections.abc import AsyncGenerator
 
     from hraftd.cli.output import Screen
-    from hraftd.client import Client, Item
+    from hraftd.client import Client
 
 
-def _member(item: Item, prefix: str, screen: Screen) -> str:
-    name = item.key.removeprefix(prefix)
-    return f"{screen.as_json(name)}: {screen.as_json(item.value)}"
+async def _settings(
+    client: Client, options: Namespace
+) -> AsyncGenerator[tuple[dict[str, str], int]]:
+    """Yield each page of the settings, and how many other keys it has left out."""
+    if options.at is not None:
+        yield await client.values_at(options.prefix, options.at), 0
+        return
+    async for page in pages(client._page_reader(options.prefix, "linearizable").read):
+        values = {it.key: it.value for it in page.items if is_setting(it)}
+        yield values, len(page.items) - len(values)
 
 
 async def export_keys(client: Client, options: Namespace, screen: Screen) -> int:
@@ -35,16 +43,17 @@ async def export_keys(client: Client, options: Namespace, screen: Screen) -> int
     )
     exported = left_out = 0
     try:
-        async for page in pages(client._page_reader(prefix, "linearizable").read):
+        async for values, others in _settings(client, options):
             members = [
-                _member(it, prefix, screen) for it in page.items if is_setting(it)
+                f"{screen.as_json(key.removeprefix(prefix))}: {screen.as_json(value)}"
+                for key, value in values.items()
             ]
             if members:
                 screen.exact(
                     (separator if exported else start) + separator.join(members)
                 )
             exported += len(members)
-            left_out += len(page.items) - len(members)
+            left_out += others
     except Compacted as error:
         raise CommandError(UNAVAILABLE, str(error)) from None
     if exported or options.allow_empty:

@@ -39,6 +39,7 @@ from twisted.logger import Logger
 from hraftd.errors import LeadershipLost, Overloaded, Stopped
 from hraftd.node.gateway.etcd.lease_crowds import leases_to_revoke
 from hraftd.node.kv.codec import encode_command, needs_stamp, stamped
+from hraftd.node.kv.codec.authors import envelope_size
 from hraftd.node.kv.commands import Timestamped
 from hraftd.node.kv.etcd import leases
 from hraftd.node.kv.etcd.commands import EtcdCommand
@@ -103,11 +104,12 @@ class Expiry(Service):
         :return: the command, or ``None`` if it has to wait until this node knows the
             cluster time.
         """
-        if not needs_stamp(command):
+        start = envelope_size(command)
+        if not needs_stamp(command[start : start + 1]):
             return command
         if self._server.leads and not self._server.is_established_leader:
             return None
-        return stamped(command, self._now())
+        return command[:start] + stamped(command[start:], self._now())
 
     def _clock_advanced(self) -> None:
         log_time = self._store.clock

@@ -15,6 +15,7 @@ never as *failed*.
 
 from __future__ import annotations
 
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -32,7 +33,7 @@ from hraftd.common.retry import RETRY_SECONDS, Retrier
 from hraftd.common.steps import pause, run_in_steps
 from hraftd.common.timeouts import TimeoutQueue, with_timeout
 from hraftd.common.tracebacks import without_traceback
-from hraftd.errors import LeaderUnreachable, Overloaded, Stopped
+from hraftd.errors import LeaderUnreachable, Overloaded, SnapshotImpossible, Stopped
 from hraftd.interfaces import ClientRequest
 from hraftd.node.gateway import availability
 from hraftd.node.gateway.availability import Need
@@ -45,6 +46,7 @@ from hraftd.node.gateway.limits import Limits
 from hraftd.node.gateway.pending import Pending
 from hraftd.node.gateway.reads import Consistency, ReadLevel, Reads
 from hraftd.node.gateway.writes.attempts import Attempts
+from hraftd.node.gateway.writes.authorship import Authorship, author_of, lacks_authors
 from hraftd.node.gateway.writes.batching import WriteBatcher
 from hraftd.node.gateway.writes.outcomes import Written, outcome_of
 from hraftd.node.gateway.writes.quota import Quota
@@ -56,8 +58,10 @@ from hraftd.node.gateway.writes.user_check import (
 from hraftd.node.kv.codec import encode_command, encode_in_steps
 from hraftd.node.kv.commands import (
     DeletePrefix,
+    EraseHistory,
     Idempotent,
     JournalEntry,
+    KeepHistory,
     RequireVersion,
     SetAccounts,
     SetUsers,
@@ -77,9 +81,11 @@ if TYPE_CHECKING:
 
     from hraftd.interfaces import Applied
     from hraftd.node.gateway.application import ApplicationSlot
+    from hraftd.node.gateway.writes.authorship import FindAuthors
     from hraftd.node.gateway.writes.quota import QuotaSource
     from hraftd.node.gateway.writes.user_check import Writer
     from hraftd.node.gateway.writes.version_gate import VersionGate
+    from hraftd.node.kv.codec.authors import Author
     from hraftd.node.kv.commands import Command, Write
     from hraftd.node.kv.etcd.commands import EtcdCommand
     from hraftd.node.kv.store import KeyValueStore
@@ -106,6 +112,19 @@ def snapshot_refusal(failure: Failure) -> Failure:
     if failure.check(Stopped):
         return Failure(unavailable(ErrorCode.STOPPING, "this node is stopping"))
     return Failure(refusal_of(failure.value) or failure.value)
+
+
+def compact_log(server: RaftServer) -> None:
+    """Drop the applied entries, so that a restart does not bring their values back."""
+    applied = server.last_applied
+
+    async def compact() -> None:
+        with suppress(SnapshotImpossible, Stopped):
+            # The first snapshot may have begun earlier.
+            while (await server.take_snapshot(trim=True)).last_index < applied:
+                pass
+
+    Deferred.fromCoroutine(compact())
 
 
 class Gateway:
@@ -207,6 +226,7 @@ class Gateway:
         )
         self.attempts = Attempts(server, store, application)
         self.user_check = UserCheck(server, store)
+        self._authorship = Authorship(server, store, time_of_day)
         server.admission.guard_commands(
             allowed_when_full=self.quota.fits_on_full_disk,
             check=self._check_command,
@@ -244,6 +264,7 @@ class Gateway:
         self.read_level = read_level
         self.history = store.history
         store.on_garbage = _GarbageCollector(store, clock).schedule
+        store.on_erasure = lambda: clock.callLater(0, compact_log, server)
         self.changes = ClusterChanges(
             server, clock, forwarding, on_follower, change_timeout, self._refuse
         )
@@ -257,6 +278,7 @@ class Gateway:
     def _admit_command(
         self, command: bytes, since: int | None, users_revision: int | None
     ) -> Deferred[Applied] | None:
+        self._authorship.admit(command)
         self.user_check.admit(command, users_revision)
         return self.attempts.admit(command, since, users_revision)
 
@@ -317,6 +339,7 @@ class Gateway:
         on_follower: OnFollower | None = None,
         since: int | None = None,
         user: Writer | None = None,
+        address: str = "",
     ) -> Deferred[Written]:
         """
         Replicate and apply a command in an entry of its own.
@@ -331,6 +354,7 @@ class Gateway:
             :mod:`hraftd.node.gateway.writes.attempts`.
         :param user: the user who makes the write, if any; see
             :mod:`hraftd.node.gateway.writes.user_check`.
+        :param address: the client's IP address, for the lasting history.
         :return: fires with the outcome, whose result is a type from
             :mod:`hraftd.node.kv.results`.
         :raises CodecError: if the command cannot be encoded.
@@ -339,19 +363,29 @@ class Gateway:
             return fail(refusal)
         if not isinstance(command, Timestamped) and needs_time(command):
             assert not isinstance(
-                command, RequireVersion | JournalEntry | SetAccounts | SetUsers
+                command,
+                RequireVersion
+                | JournalEntry
+                | SetAccounts
+                | SetUsers
+                | KeepHistory
+                | EraseHistory,
             )
             # The leader fills in the time.
             command = Timestamped(0, command)
         policy = on_follower or self._on_follower
         users = () if user is None else (user,)
+
+        def authors() -> tuple[Author, ...]:
+            return (author_of(user, address),)
+
         if parts_of(command) > self._many_parts:
             done = Deferred.fromCoroutine(
-                self._propose_in_steps(command, policy, since, users)
+                self._propose_in_steps(command, policy, since, users, authors)
             )
         else:
             encoded = encode_command(command)
-            done = self._propose(encoded, policy, since, users)
+            done = self._propose(encoded, policy, since, users, authors)
         done.addCallbacks(self._written, self._refuse, errbackArgs=(policy,))
         return self._write_deadline.wait(done, self._timeout_refusal)
 
@@ -366,6 +400,7 @@ class Gateway:
         on_follower: OnFollower | None = None,
         since: int | None = None,
         user: Writer | None = None,
+        address: str = "",
     ) -> Pending[Written]:
         """
         Like :meth:`write`, but the entry may be shared with other clients' writes.
@@ -379,12 +414,18 @@ class Gateway:
         policy = on_follower or self._on_follower
         # Forwarding can delay a write, so it gets an index even if the client has none.
         if idempotency_key is None or (since is None and policy is not _FORWARD):
-            return self._submit(write, idempotency_key, size, policy, None, user)
+            return self._submit(
+                write, idempotency_key, size, policy, None, user, address
+            )
         if (renewed := self.attempts.renew(idempotency_key, since)) is not None:
-            return self._submit(write, idempotency_key, size, policy, renewed, user)
+            return self._submit(
+                write, idempotency_key, size, policy, renewed, user, address
+            )
         assert since is not None
         return Pending.run(
-            self._check_again(write, idempotency_key, size, policy, since, user)
+            self._check_again(
+                write, idempotency_key, size, policy, since, user, address
+            )
         )
 
     async def _check_again(
@@ -395,6 +436,7 @@ class Gateway:
         policy: OnFollower,
         since: int,
         user: Writer | None,
+        address: str,
     ) -> Written:
         """Refuse a write for its ``since``, unless this node has merely been behind."""
         self.check_write(policy)
@@ -402,7 +444,9 @@ class Gateway:
             await self.until_fresh(Consistency(ReadLevel.LINEARIZABLE))
         if (renewed := self.attempts.renew(idempotency_key, since)) is None:
             raise self.attempts.refusal(since)
-        pending = self._submit(write, idempotency_key, size, policy, renewed, user)
+        pending = self._submit(
+            write, idempotency_key, size, policy, renewed, user, address
+        )
         return await pending.as_deferred()
 
     def _submit(
@@ -413,18 +457,19 @@ class Gateway:
         policy: OnFollower,
         since: int | None,
         user: Writer | None,
+        address: str,
     ) -> Pending[Written]:
         """Add a write to a batch if possible, or else give it an entry of its own."""
         pending = None
         if not isinstance(write, DeletePrefix):
             pending = self.batcher.add(
-                write, idempotency_key, since, size, policy, user
+                write, idempotency_key, since, size, policy, user, address
             )
         if pending is None:
             command = (
                 write if idempotency_key is None else Idempotent(idempotency_key, write)
             )
-            return Pending.of(self.write(command, policy, since, user))
+            return Pending.of(self.write(command, policy, since, user, address))
         return pending
 
     def write_etcd(
@@ -449,10 +494,22 @@ class Gateway:
         policy: OnFollower,
         since: int | None,
         users: Sequence[Writer],
+        authors: FindAuthors,
     ) -> Deferred[Written]:
         """Propose or forward a command; its outcome has the index for clients."""
-        attempt = partial(self._attempt, encoded, policy, since, users)
-        return self._retrier.call(attempt, UsersOutdated) if users else attempt()
+
+        def send(command: bytes) -> Deferred[Written]:
+            attempt = partial(self._attempt, command, policy, since, users)
+            return self._retrier.call(attempt, UsersOutdated) if users else attempt()
+
+        def sign_if_asked(failure: Failure) -> Deferred[Written]:
+            if not lacks_authors(failure):
+                return fail(failure)
+            return send(self._authorship.sign(encoded, authors))
+
+        if self._authorship.is_needed(encoded):
+            return send(self._authorship.sign(encoded, authors))
+        return send(encoded).addErrback(sign_if_asked)
 
     def _attempt(
         self,
@@ -498,6 +555,7 @@ class Gateway:
         policy: OnFollower,
         since: int | None,
         users: Sequence[Writer],
+        authors: FindAuthors,
     ) -> Written:
         """Encode a large command, pausing to let other work run, then propose it."""
         steps = encode_in_steps(command, self.tuning.encoded_parts)
@@ -506,7 +564,7 @@ class Gateway:
         call_later = self._clock.callLater
         await pause(call_later)
         encoded = await run_in_steps(steps, call_later)
-        applied = await self._propose(encoded, policy, since, users)
+        applied = await self._propose(encoded, policy, since, users, authors)
         # Yield again: the last step of applying was slow, and the response may be too.
         await pause(call_later)
         return applied

@@ -25,6 +25,7 @@ from hraftd.node.kv.etcd.batches import EtcdBatch
 from hraftd.node.kv.etcd.commands import EtcdCommand
 from hraftd.node.kv.etcd.requests import Int64  # noqa: TC001
 from hraftd.node.kv.records import Mark
+from hraftd.node.kv.scopes import Scope  # noqa: TC001
 from hraftd.node.kv.ttl import MAX_MILLISECONDS
 from hraftd.node.kv.users import StoredUsers  # noqa: TC001
 
@@ -53,6 +54,9 @@ MARKS_VERSION = 8
 
 #: The first wire version whose servers keep a secure cluster's users in the state.
 USERS_VERSION = 8
+
+#: The first wire version whose servers keep a lasting history.
+HISTORY_VERSION = 8
 
 #: The newest wire version whose commands this code can apply.
 NEWEST_VERSION = max(RELEASES)
@@ -271,6 +275,28 @@ class SetUsers(msgspec.Struct, frozen=True):
     users: StoredUsers
 
 
+class KeepHistory(msgspec.Struct, frozen=True, array_like=True):
+    """
+    Begin or end the lasting history of a prefix (:mod:`hraftd.node.kv.lasting`).
+
+    The result is whether the prefix is now as requested, which fails if too many are
+    kept.
+    """
+
+    prefix: str
+    is_kept: bool
+    #: Seconds since the Unix epoch.
+    time: Int64
+
+
+class EraseHistory(msgspec.Struct, frozen=True, array_like=True):
+    """Forget the earlier values of some keys, whether or not their history is kept."""
+
+    scopes: tuple[Scope, ...]
+    #: Seconds since the Unix epoch.
+    time: Int64
+
+
 Command = (
     Write
     | DeletePrefix
@@ -285,6 +311,8 @@ Command = (
     | JournalEntry
     | SetAccounts
     | SetUsers
+    | KeepHistory
+    | EraseHistory
 )
 
 _ENVELOPES = Idempotent, Timestamped

@@ -31,6 +31,7 @@ from hraftd.node.kv.commands import (
     BATCH_VERSION,
     ETCD_BATCH_VERSION,
     ETCD_VERSION,
+    HISTORY_VERSION,
     MARKS_VERSION,
     TTL_VERSION,
     USERS_VERSION,
@@ -38,10 +39,12 @@ from hraftd.node.kv.commands import (
     Batch,
     Delete,
     DeletePrefix,
+    EraseHistory,
     Expire,
     Get,
     Idempotent,
     JournalEntry,
+    KeepHistory,
     MarkedTransaction,
     RenewLeases,
     RequireVersion,
@@ -220,6 +223,9 @@ _ROWS: tuple[Declaration[Any], ...] = (
     # Both kinds of users have limits of their own, and a removal must always work.
     Declaration(SetAccounts, ACCOUNTS_VERSION, Clock.NEVER, WhenFull.ALLOW, letter="Z"),
     Declaration(SetUsers, USERS_VERSION, Clock.NEVER, WhenFull.ALLOW, letter="J"),
+    # The lasting history has a fixed share of memory, outside the quota.
+    Declaration(KeepHistory, HISTORY_VERSION, Clock.NEVER, WhenFull.ALLOW, letter="k"),
+    Declaration(EraseHistory, HISTORY_VERSION, Clock.NEVER, WhenFull.ALLOW, letter="x"),
     Declaration(
         RenewLeases, ETCD_BATCH_VERSION, Clock.ALWAYS, WhenFull.MEASURE, letter="H"
     ),

@@ -27,7 +27,13 @@ import msgspec
 
 from hraftd.common.encoding.entries import CodecError
 from hraftd.common.steps import run_to_completion
-from hraftd.node.kv.codec import count_pairs, decode_command, needs_stamp, read_envelope
+from hraftd.node.kv.codec import (
+    count_pairs,
+    decode_command,
+    needs_stamp,
+    read_envelope,
+    without_authors,
+)
 from hraftd.node.kv.codec.sets import read_long_set
 from hraftd.node.kv.commands import (
     BackupChunk,
@@ -184,6 +190,7 @@ class Forecast:
         self.size = sum(size for _, size, _, _ in self._entries)
 
     def _evaluate(self, index: int, command: bytes) -> tuple[Growth, _Evaluation]:
+        command = without_authors(command)
         expected = _Evaluation(self, self._store, index, hides_removed=True)
         growth = expected.measure(command)
         if expected.has_seen_removed:

@@ -19,6 +19,7 @@ K      a key, in UTF-8                     see :mod:`hraftd.node.kv.records`
 T      a token, in the order of the log    see :mod:`hraftd.node.kv.idempotency`
 D      a key that expires                  its deadline
 J      an item of the journal              see :mod:`hraftd.node.kv.journal`
+H      ``1``, then empty for each change   see :mod:`hraftd.node.kv.lasting`
 R      part of a backup that clients are   see :mod:`hraftd.node.kv.staged_backup`
        restoring at that moment
 =====  ==================================  =================================
@@ -30,8 +31,8 @@ keys to share a log index. A store keeps writing format 3, which every release c
 until it has applied a command of wire version 4 or later. Format 5 adds a 64-bit count
 of journal items, and is written only if there are any. Format 6 adds the 64-bit offset
 of :mod:`hraftd.node.kv.etcd.batches`, unless that is 0. Format 7 adds the 64-bit bump
-of an import that has not had a leader yet. Kind A needs wire version 6. Kind U, and a
-mark in a key's record, need wire version 8.
+of an import that has not had a leader yet. Kind A needs wire version 6. Kinds U and H,
+and a mark in a key's record, need wire version 8.
 
 A chunk whose kind is a lowercase letter is optional: since 0.8.0, a reader that does
 not know the kind skips it. None is written yet, because older releases would refuse it;
@@ -61,7 +62,12 @@ from attrs import define
 from hraftd.common.encoding.entries import CodecError
 from hraftd.common.tuning import DEFAULT_TUNING, Tuning
 from hraftd.node.kv.accounts import Accounts
-from hraftd.node.kv.commands import ACCOUNTS_VERSION, BATCH_VERSION, USERS_VERSION
+from hraftd.node.kv.commands import (
+    ACCOUNTS_VERSION,
+    BATCH_VERSION,
+    HISTORY_VERSION,
+    USERS_VERSION,
+)
 from hraftd.node.kv.records import (
     INDEX_BYTES,
     encode_index,
@@ -85,6 +91,7 @@ KEYS = b"K"
 IDEMPOTENCY_KEYS = b"T"
 DEADLINES = b"D"
 JOURNAL = b"J"
+LASTING = b"H"
 BACKUP = b"R"
 
 
@@ -105,6 +112,7 @@ def encode_chunks(
     journal: Iterable[tuple[str, bytes]] = (),
     accounts: Accounts | None = None,
     users: StoredUsers | None = None,
+    lasting: Iterable[tuple[str, bytes]] = (),
 ) -> Iterator[bytes]:
     """
     Encode the state as one or more non-empty snapshot chunks.
@@ -124,6 +132,7 @@ def encode_chunks(
         (IDEMPOTENCY_KEYS, idempotency_keys),
         (DEADLINES, deadlines),
         (JOURNAL, journal),
+        (LASTING, lasting),
         (BACKUP, backup),
     ):
         for chunk in _chunks_of(kind, items, tuning, len(beginning)):
@@ -337,6 +346,9 @@ class SnapshotReader:
                         self._load_backup(name, part)
             elif kind == USERS and header.version >= USERS_VERSION:
                 self.contents.users = read_users(items)
+            elif kind == LASTING and header.version >= HISTORY_VERSION:
+                for name, data in items:
+                    self.contents.lasting.load(name, data)
             elif kind == ACCOUNTS and position:
                 # They have been read along with the header.
                 pass

@@ -32,6 +32,7 @@ from hraftd.node.kv.conditions import holds
 from hraftd.node.kv.etcd.layout import CREATED, MINIMUM, MINIMUM_NEEDED, TRACKS_ALL
 from hraftd.node.kv.idempotency import IdempotencyTable
 from hraftd.node.kv.journal import Journal
+from hraftd.node.kv.lasting.table import LastingHistory
 from hraftd.node.kv.records import (
     OrderedRecords,
     encode_index,
@@ -85,7 +86,7 @@ class _Remarked(bytes):
 
 class StoreState:
     """
-    The store's state: keys, TTLs, history, idempotency keys, journal and users.
+    The store's state: keys, TTLs, histories, idempotency keys, journal and users.
 
     :ivar version: the minimum wire version that a server needs to apply all the
         commands that produced this state.
@@ -103,6 +104,7 @@ class StoreState:
         self.accounts: Accounts | None = None
         self.users: StoredUsers | None = None
         self.history = history
+        self.lasting = LastingHistory(tuning)
         self.version = FIRST_VERSION
         self.batch_offset = self.bump = 0
         self.history_start: int | None = 0

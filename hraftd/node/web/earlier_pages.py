@@ -16,6 +16,7 @@ from hraftd.common.parsing import ReadLevel
 from hraftd.common.steps import run_in_steps
 from hraftd.node.gateway.reads import Consistency
 from hraftd.node.kv.listings import Listings
+from hraftd.node.kv.scopes import Scope
 from hraftd.node.kv.undo import Forgotten
 from hraftd.node.web.access.partial_listings import ReadablePart, accepts_part
 from hraftd.node.web.fresh_reads import wait_until_fresh
@@ -35,6 +36,7 @@ if TYPE_CHECKING:
     from hraftd.server.raft_server import RaftServer
 
 _UNKNOWN_INDEX = "that index is unknown to this cluster; list the keys again"
+_ERASED = "earlier values of these keys have been erased; list the keys again"
 _FORGOTTEN = (
     "this node no longer knows the state at which the listing began, because its keys "
     "changed too long ago, or after a restart or a restore; list the keys again, "
@@ -90,6 +92,8 @@ class EarlierPages:
                 listing, ttls = await run_in_steps(steps, self._clock.callLater)
             except Forgotten:
                 raise Refusal(ErrorCode.COMPACTED, _FORGOTTEN) from None
+            if gateway.store.lasting.erased_after(Scope(page.prefix), index):
+                raise Refusal(ErrorCode.COMPACTED, _ERASED)
             render = partial(
                 keys_listed, request, index, listing, ttls, cluster, left_out
             )

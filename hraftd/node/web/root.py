@@ -48,6 +48,7 @@ from hraftd.node.web.responses import Refusal, failed, refused, send
 from hraftd.node.web.routes.backups import NO_BACKUP_ALONE, BackupAPI, Upload
 from hraftd.node.web.routes.calls import CallAPI
 from hraftd.node.web.routes.cluster import ClusterAPI
+from hraftd.node.web.routes.history import HistoryAPI
 from hraftd.node.web.routes.keys import KeyAPI
 from hraftd.node.web.routes.operations import OperationsAPI
 from hraftd.node.web.routes.page import PageAPI
@@ -76,6 +77,7 @@ APIS = (
     KeyAPI,
     CallAPI,
     WatchAPI,
+    HistoryAPI,
     ClusterAPI,
     UsersAPI,
     OperationsAPI,
@@ -137,6 +139,7 @@ class Root(Resource):
                 Heartbeats(context.watchers, server, context.clock),
                 context.access,
             ),
+            HistoryAPI(context),
             ClusterAPI(context),
             UsersAPI(users, gateway),
             OperationsAPI(Readiness(server, gateway, clock), metrics),

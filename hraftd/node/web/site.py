@@ -197,7 +197,7 @@ class HttpSite(HTTPFactory):
         )
         limits = gateway.limits
         self._watchers = Watchers(
-            gateway.history,
+            gateway.store,
             server,
             reactor,
             gateway.tuning,

@@ -39,6 +39,7 @@ class ErrorCode(Enum):
     METHOD_NOT_ALLOWED = "method_not_allowed", 405
     MEMBERSHIP_CONFLICT = "membership_conflict", 409
     RESTORE_CONFLICT = "restore_conflict", 409
+    HISTORY_CONFLICT = "history_conflict", 409
     CALL_FORGOTTEN = "call_forgotten", 409
     ATTEMPT_TOO_OLD = "attempt_too_old", 409
     QUOTA_EXCEEDED = "quota_exceeded", 409

@@ -21,6 +21,7 @@ _KINDS = (
     snapshot.IDEMPOTENCY_KEYS,
     snapshot.DEADLINES,
     snapshot.JOURNAL,
+    snapshot.LASTING,
     snapshot.BACKUP,
 )
 

@@ -7,6 +7,7 @@ every trace of data that has been deleted or overwritten:
 - values in the results of idempotent writes, unless a key still has that value. The
   rest of each result stays, so a retry has the same outcome;
 - the results of a replicated class's remote calls;
+- the lasting history;
 - all items of kind R, which a restore ignores: an unfinished upload, and the names of
   deleted etcd keys.
 
@@ -75,7 +76,7 @@ class Redaction:
                 (name, self._redact_checkpoint(data) if name == b"checkpoint" else data)
                 for name, data in items
             ]
-        elif kind == snapshot.BACKUP:
+        elif kind in (snapshot.LASTING, snapshot.BACKUP):
             if not is_first:
                 return b""
             kind = snapshot.KEYS

@@ -34,7 +34,13 @@ from twisted.internet.defer import succeed
 
 from hraftd.errors import Overloaded
 from hraftd.interfaces import Applied
-from hraftd.node.kv.codec import STAMP_BYTES, idempotency_keys_in, kind_of, needs_stamp
+from hraftd.node.kv.codec import (
+    STAMP_BYTES,
+    idempotency_keys_in,
+    kind_of,
+    needs_stamp,
+    without_authors,
+)
 from hraftd.node.kv.commands import Batch, JournalEntry
 from hraftd.node.kv.etcd.commands import EtcdCommand
 from hraftd.node.kv.idempotency import digest_of
@@ -157,9 +163,10 @@ class Attempts:
         self, command: bytes, since: int | None, users_revision: int | None = None
     ) -> Deferred[Applied] | None:
         """See :meth:`hraftd.server.requests.admission.Admission.guard_commands`."""
-        if (kind := kind_of(command)) is EtcdCommand:
+        inner = without_authors(command)
+        if (kind := kind_of(inner)) is EtcdCommand:
             return None
-        keys = idempotency_keys_in(command)
+        keys = idempotency_keys_in(inner)
         if not keys and kind is not JournalEntry:
             return None
         self._drop_old()
@@ -207,7 +214,8 @@ class Attempts:
     ) -> Deferred[Applied]:
         """Answer a retry from the record, once the earlier attempt is applied."""
         server = self._server
-        digest = digest_of(command[STAMP_BYTES:] if needs_stamp(command) else command)
+        inner = without_authors(command)
+        digest = digest_of(inner[STAMP_BYTES:] if needs_stamp(inner) else inner)
         result = self._store.idempotency_table.replay(key, digest)
         if result is None:
             return server.flush().addCallback(

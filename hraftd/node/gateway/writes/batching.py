@@ -32,14 +32,14 @@ from hraftd.node.kv.commands import Set
 from hraftd.node.kv.declarations import keys_of
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Callable
 
-    from twisted.internet.defer import Deferred
     from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
     from hraftd.common.overload.concurrency_limit import ConcurrencyLimit
     from hraftd.common.timeouts import TimeoutQueue
     from hraftd.node.gateway.pending import Pending
+    from hraftd.node.gateway.writes.batches import Send
     from hraftd.node.gateway.writes.outcomes import Written
     from hraftd.node.gateway.writes.user_check import Writer
     from hraftd.node.kv.commands import Write
@@ -88,7 +88,7 @@ class WriteBatcher:
     deadline: TimeoutQueue
     #: Proposes an encoded command; with ``FORWARD``, forwards it if necessary. The
     #: outcome has the index that clients see.
-    send: Callable[[bytes, OnFollower, int | None, Sequence[Writer]], Deferred[Written]]
+    send: Send
     #: Converts an error into the refusal that a client sees.
     refusal: Callable[[Exception, OnFollower], Exception]
     #: See the ``batch_`` fields of :class:`~hraftd.common.tuning.Tuning`.
@@ -123,6 +123,7 @@ class WriteBatcher:
         size: int,
         on_follower: OnFollower,
         user: Writer | None,
+        address: str,
     ) -> Pending[Written] | None:
         """
         Add a write to a batch that will be sent soon.
@@ -155,7 +156,9 @@ class WriteBatcher:
                 return None
             batch = self.open_batch(WriteBatch(self, forwards))
             self._latest = [*self._latest, batch][-self._max_open :]
-        pending = PendingWrite(write, idempotency_key, since, on_follower, batch, user)
+        pending = PendingWrite(
+            write, idempotency_key, since, on_follower, batch, user, address
+        )
         batch.writes.append(pending)
         batch.size += size
         batch.keys += keys

@@ -77,8 +77,11 @@ so a new command, operation or condition needs no change to this package.
 :mod:`.encoder` and :mod:`.decoder` handle whole commands, and :mod:`.headers` reads
 their first bytes. They build on :mod:`.sets`, :mod:`.transactions`,
 :mod:`.messagepack` and :mod:`.fields`. :mod:`.weights` estimates a command's work.
+:mod:`.authors` has an envelope around all of the above, which only ``decode_command``,
+``command_version`` and ``weight_of`` accept.
 """
 
+from hraftd.node.kv.codec.authors import without_authors
 from hraftd.node.kv.codec.decoder import decode_command, decode_long
 from hraftd.node.kv.codec.encoder import encode_command, encode_in_steps
 from hraftd.node.kv.codec.headers import (
@@ -112,4 +115,5 @@ __all__ = [
     "read_envelope",
     "stamped",
     "weight_of",
+    "without_authors",
 ]

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, get_args, get_type_hints
 from hraftd.common.encoding.entries import CodecError
 from hraftd.common.steps import run_to_completion
 from hraftd.common.tuning import DEFAULT_TUNING, Tuning
+from hraftd.node.kv.codec.authors import without_authors
 from hraftd.node.kv.codec.fields import (
     EPOCH_AND_LENGTH,
     TWO,
@@ -60,6 +61,7 @@ def decode_command(data: bytes) -> Command:
 
     :raises CodecError: if the bytes are malformed, or the command is unknown.
     """
+    data = without_authors(data)
     try:
         command, end = _read_command(data)
     except struct.error as error:

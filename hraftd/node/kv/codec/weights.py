@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from hraftd.node.kv.codec.authors import without_authors
 from hraftd.node.kv.codec.fields import COUNT
 from hraftd.node.kv.codec.headers import (
     SET,
@@ -92,6 +93,7 @@ def weight_of(command: bytes) -> int:
     """Return a command's weight, which is at least 1 even if it is malformed."""
     if len(command) < _LIGHT_BYTES and VERSIONED not in command:
         return 1
+    command = without_authors(command)
     letter, position = find_letter(command)
     if letter == VERSIONED:
         position += 2

@@ -21,6 +21,7 @@ from prometheus_client.metrics_core import CounterMetricFamily
 from twisted.web import server
 
 from hraftd.node.kv.commands import DeletePrefix, Set, Transaction
+from hraftd.node.kv.scopes import Scope
 from hraftd.node.web.access.changed_keys import written_keys
 from hraftd.node.web.connections.request import Request
 from hraftd.node.web.responses import KeysAndRanges, UserAndRole
@@ -116,6 +117,10 @@ def _target_fields(target: object, request: AnyRequest) -> str:
             deleted = _DELETED.match(request.answer_begins)
             count = f', "deleted": {int(deleted[1])}' if deleted else ""
             return f'"keys": null, "prefix": {_as_json(prefix)}{count}'
+        case Scope(text, is_prefix):
+            if not is_prefix:
+                return f'"keys": [{_as_json(text)}]'
+            return f'"keys": null, "prefix": {_as_json(text)}'
         case UserAndRole(user, role):
             account = {
                 "user": user and user[:_NAME_LENGTH],

@@ -32,6 +32,7 @@ from hraftd.node.web.access.authentication import (
     unauthorized,
 )
 from hraftd.node.web.access.partial_listings import ReadablePart, accepts_part
+from hraftd.node.web.parsing.history import CHANGES, VALUES
 from hraftd.node.web.parsing.target import (
     ELSEWHERE,
     LISTS,
@@ -155,6 +156,14 @@ class Permissions:
                     is_allowed = not ReadablePart(user.rights.own_api, prefix).is_empty
                 if not is_allowed:
                     raise _prefix_refusal(request, user, "read", prefix)
+            case b"GET", b"history" | b"export":
+                parameters = query(request, (*CHANGES, *VALUES))
+                if "key" in parameters:
+                    _check_read(request, user, parameters["key"])
+                prefix = parameters.get("prefix", "")
+                has_prefix = "prefix" in parameters or "key" not in parameters
+                if has_prefix and not user.may_read_all(prefix):
+                    raise _prefix_refusal(request, user, "read", prefix)
             case b"DELETE", b"key":
                 parameters = query(request, (*ELSEWHERE, "prefix"))
                 prefix = deleted_prefix(parameters, self._limits)
@@ -164,7 +173,8 @@ class Permissions:
             case b"POST", b"key":
                 if not user.rights.own_api.write:
                     raise _refusal(request, user, "is not allowed to write any keys")
-            case b"POST", b"txn":
+            case (b"POST", b"txn") | (b"GET", b"undo" | b"kept-prefixes"):
+                # The routes check or filter the keys.
                 if not user.rights.own_api.read:
                     raise _refusal(request, user, "is not allowed to read any keys")
             case b"POST", b"call" | b"query", segment:
@@ -176,6 +186,8 @@ class Permissions:
                 (b"POST", b"join" | b"leader" | b"snapshot" | b"restore")
                 | (b"DELETE", b"nodes", _)
                 | (b"GET" | b"PUT", b"users")
+                | (b"PUT" | b"DELETE", b"kept-prefixes")
+                | (b"DELETE", b"history")
             ):
                 if not user.is_admin:
                     raise _refusal(

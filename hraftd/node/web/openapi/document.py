@@ -231,6 +231,23 @@ _PARAMETERS = {
     "prefix": _parameter(
         "query", "prefix", "Include only keys that start with this prefix.", _STRING
     ),
+    "kept_prefix": _parameter(
+        "query", "prefix", "The prefix of the keys.", ref("Key"), required=True
+    ),
+    "one_key": _parameter("query", "key", "Include this key.", ref("Key")),
+    "changed_since": _parameter(
+        "query", "since", "Include only changes at most this old.", _DURATION
+    ),
+    "values_at": _parameter(
+        "query", "at", "Read the values at this index.", _INDEX, required=True
+    ),
+    "write": _parameter(
+        "query",
+        "write",
+        "The write's index, with its number if it shares that, as in 318.2.",
+        _text(r"^[1-9][0-9]{0,17}(\.[1-9][0-9]{0,5})?$"),
+        required=True,
+    ),
     "after_key": _parameter(
         "query", "after", "Include only keys that sort after this key.", _STRING
     ),
@@ -688,6 +705,70 @@ _PATHS: Json = {
             errors=(404, 409, *_BODY_ERRORS),
             parameters=("forward", "redirect"),
             body=_json_body("Successor", required=False),
+        ),
+    },
+    "/history": {
+        "get": _operation(
+            operation_id="history",
+            summary="List the lasting changes of a key, a prefix or both",
+            response=_success("History", _FALLBACK),
+            errors=(503,),
+            parameters=(
+                "one_key",
+                "prefix",
+                "after",
+                "changed_since",
+                "level",
+                "freshness",
+            ),
+        ),
+        "delete": _operation(
+            operation_id="eraseHistory",
+            summary="Erase the earlier values of a key, a prefix or both",
+            response=_success("Written"),
+            errors=_LEADER_ERRORS,
+            parameters=("one_key", "prefix", "forward", "redirect"),
+        ),
+    },
+    "/export": {
+        "get": _operation(
+            operation_id="export",
+            summary="List the permanent values under a kept prefix at an index",
+            response=_success("Export", _FALLBACK),
+            errors=(410, 503),
+            parameters=("kept_prefix", "values_at", "after_key", "level", "freshness"),
+        ),
+    },
+    "/undo": {
+        "get": _operation(
+            operation_id="planUndo",
+            summary="Get the transaction that reverts a write",
+            response=_success("Undo", _FALLBACK),
+            errors=(412, 503),
+            parameters=("write", "level", "freshness"),
+        ),
+    },
+    "/kept-prefixes": {
+        "get": _operation(
+            operation_id="keptPrefixes",
+            summary="List the prefixes whose history is kept",
+            response=_success("KeptPrefixes", _FALLBACK),
+            errors=(503,),
+            parameters=("level", "freshness"),
+        ),
+        "put": _operation(
+            operation_id="keepHistory",
+            summary="Keep the history of a prefix from now on",
+            response=_success("Written"),
+            errors=_LEADER_ERRORS,
+            parameters=("kept_prefix", "forward", "redirect"),
+        ),
+        "delete": _operation(
+            operation_id="dropHistory",
+            summary="Stop keeping the history of a prefix, and discard it",
+            response=_success("Written"),
+            errors=_LEADER_ERRORS,
+            parameters=("kept_prefix", "forward", "redirect"),
         ),
     },
     "/snapshot": {

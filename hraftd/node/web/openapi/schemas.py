@@ -87,6 +87,7 @@ _TTL_LEFT: Json = {
     "minimum": 0,
     "description": "Seconds until the key expires; absent if it has no TTL.",
 }
+_TIME: Json = {**_nullable("string"), "format": "date-time"}
 _NODE_ID: Json = {"type": "string", "pattern": r"^[\w.:\[\]-]{1,128}$"}
 _ADDRESS: Json = {"type": "string", "description": "host:port"}
 _SUFFRAGE: Json = {"enum": ["voter", "learner", "nonvoter"]}
@@ -371,6 +372,39 @@ SCHEMAS: Json = {
     ),
     "UsersChange": _request_object({"version": _STRING, "text": _STRING}),
     "UsersReplaced": _object({"version": _STRING, "revision": _COUNT}),
+    "Change": _object(
+        {
+            "write": {**_STRING, "description": "The write's name for ``/undo``."},
+            "index": _INDEX,
+            "time": _TIME,
+            "user": _nullable("string"),
+            "address": _nullable("string"),
+            "key": _STRING,
+            "old_value": _nullable("string"),
+            "value": _nullable("string"),
+            "temporary": _FLAG,
+        }
+    ),
+    "History": _object(
+        {
+            "index": _INDEX,
+            "complete_after": _INDEX,
+            "complete_after_time": _TIME,
+            "changes": _list_of(ref("Change")),
+            "more": _FLAG,
+        }
+    ),
+    "Export": _object(
+        {
+            "index": _INDEX,
+            "values": {"type": "object", "additionalProperties": _STRING},
+            "next": _nullable("string"),
+        }
+    ),
+    "Undo": _object(
+        {"changes": _list_of(ref("Change")), "transaction": ref("Transaction")}
+    ),
+    "KeptPrefixes": _object({"prefixes": _list_of(_STRING)}),
     "Nothing": _request_object({}),
     "Description": {"type": "object"},
     "EtcdError": _object(

@@ -121,6 +121,8 @@ class WatchAPI:
             raise Refusal(ErrorCode.COMPACTED, _BEFORE_RIGHT, first=since + 1)
         if after < start:
             raise self._gone(ErrorCode.COMPACTED, MISSED)
+        if erased := self.watchers.erased_after(prefix, after):
+            raise Refusal(ErrorCode.COMPACTED, MISSED, first=erased + 1)
         if after > self.watchers.applied:
             raise self._gone(ErrorCode.UNKNOWN_INDEX, _UNKNOWN_INDEX)
         begin_events(request)

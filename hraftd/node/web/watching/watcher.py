@@ -79,6 +79,7 @@ class Scheduler(Protocol):
     @property
     def may_share(self) -> bool: ...
     def complete_after(self) -> int: ...
+    def erased_after(self, prefix: str, index: int) -> int: ...
     def add(self, watcher: Watcher) -> None: ...
     def remove(self, watcher: Watcher) -> None: ...
     def enqueue(self, watcher: Watcher) -> None: ...
@@ -303,6 +304,11 @@ class Watcher:
                 return False
             # All of the dropped changes precede those that it needs.
             self.position = history.position_after(self.after)
+        if erased := self._erasure_ahead():
+            self.drop_unsent()
+            self._watchers.dropped[COMPACTED] += 1
+            self.end(self.missed(erased + 1))
+            return False
         # Others may be waiting for a message that is being assembled.
         if (self._is_paused and not self.is_assembling) or self._output.is_waiting:
             return False
@@ -311,6 +317,14 @@ class Watcher:
             self.write(self.progress(self.after))
             return False
         return self._send_changes(self.position)
+
+    def _erasure_ahead(self) -> int:
+        """Return the index of an erasure that may concern unsent changes, or 0."""
+        watchers = self._watchers
+        if self.position is None or not watchers.erased_after(self.prefix, self.after):
+            return 0
+        index = watchers.history.index_at(self.position)
+        return index and watchers.erased_after(self.prefix, index)
 
     def _send_changes(self, position: int) -> bool:
         watchers = self._watchers

@@ -32,6 +32,7 @@ from typing import TYPE_CHECKING
 
 from hraftd.node.gateway import availability
 from hraftd.node.gateway.availability import Need
+from hraftd.node.kv.scopes import Scope
 from hraftd.node.web.watching.sharing import SentCache
 from hraftd.node.web.watching.watcher import ALIVE_SECONDS, COMPACTED, STALLED
 from hraftd.server.identity.cluster_ids import ClusterId
@@ -44,7 +45,7 @@ if TYPE_CHECKING:
     from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
     from hraftd.common.tuning import Tuning
-    from hraftd.node.kv.history import History
+    from hraftd.node.kv.store import KeyValueStore
     from hraftd.node.web.any_request import AnyRequest
     from hraftd.node.web.watching.watcher import Watcher
     from hraftd.server.raft_server import RaftServer
@@ -67,7 +68,7 @@ class Watchers:
 
     def __init__(
         self,
-        history: History,
+        store: KeyValueStore,
         server: RaftServer,
         clock: IReactorTime,
         tuning: Tuning,
@@ -81,7 +82,8 @@ class Watchers:
             quarters of those connections.
         """
         self.alive_seconds = min(ALIVE_SECONDS, max_idle_seconds)
-        self.history = history
+        self._store = store
+        self.history = history = store.history
         self.tuning = tuning
         self._server = server
         self._clock = clock
@@ -141,6 +143,13 @@ class Watchers:
         if self._caught_up_to is None:
             self._caught_up_to = self.applied
         return self._caught_up_to
+
+    def erased_after(self, prefix: str, index: int) -> int:
+        """Return when a prefix was last erased, if after an index; otherwise 0."""
+        lasting = self._store.lasting
+        if index >= lasting.last_erasure:
+            return 0
+        return lasting.erased_after(Scope(prefix), index)
 
     def complete_after(self) -> int:
         """Return the index after which no change is missing from the history."""

@@ -70,7 +70,9 @@ def recovered_state(machine: Machine, saved: State) -> State:
     _, chunks, _ = _read_disk(machine)
     found = State.of_snapshot(chunks)
     # A recovery chooses a new index offset, and may abandon an upload.
-    expected = evolve(saved, restores=found.restores)
+    # The lasting history keeps its changes, but is no longer complete.
+    lasting = (*found.lasting[:1], *saved.lasting[1:])
+    expected = evolve(saved, restores=found.restores, lasting=lasting)
     if difference := found.difference(expected, is_copy=True):
         details = f"the recovery of {machine.id} has {difference}"
         machine.cluster.verdict.fail(Promise.BACKUPS, details)

@@ -35,7 +35,9 @@ def check_backup(file: bytes, start: Start, verdict: Verdict) -> tuple[int, Stat
         verdict.fail(Promise.BACKUPS, details)
     if mistake := _results_mistake(found, expected):
         verdict.fail(Promise.BACKUPS, f"the backup at {index} has {mistake}")
-    expected = evolve(expected, idempotency_keys=found.idempotency_keys, restores=())
+    expected = evolve(
+        expected, idempotency_keys=found.idempotency_keys, restores=(), lasting=()
+    )
     if difference := found.difference(expected):
         verdict.fail(Promise.BACKUPS, f"the backup at {index} has {difference}")
     return index, evolve(expected, journal_data=found.journal_data)
@@ -119,7 +121,8 @@ def _restored(backup: State, live: State, last: State, index: int, clock: int) -
     """
     Return the backup's data with new indexes and deadlines, and live programs' keys.
 
-    :param last: the observed result, which supplies the name and time of the restore.
+    :param last: the observed result, which supplies the name and time of the restore,
+        and the point from which the lasting history is complete again.
     """
     keys = {}
     deadlines = {}
@@ -154,4 +157,5 @@ def _restored(backup: State, live: State, last: State, index: int, clock: int) -
         last.restores,
         backup.journal_data,
         live.marks,
+        (*last.lasting[:1], *live.lasting[1:]),
     )

@@ -1,0 +1,348 @@
+"""The store records the changes under kept prefixes, and knows which it has lost."""
+
+import gc
+import tracemalloc
+from random import Random
+
+import pytest
+from attrs import evolve
+
+from hraftd.common.encoding.entries import CodecError
+from hraftd.common.steps import run_to_completion
+from hraftd.common.tuning import DEFAULT_TUNING, SharedTuning
+from hraftd.node.gateway.backups.redaction import Redaction
+from hraftd.node.kv.batches import batched
+from hraftd.node.kv.codec import command_version, encode_command, weight_of
+from hraftd.node.kv.codec.authors import Author, Authors, with_authors
+from hraftd.node.kv.commands import (
+    HISTORY_VERSION,
+    Batch,
+    Delete,
+    DeletePrefix,
+    EraseHistory,
+    Expire,
+    Idempotent,
+    KeepHistory,
+    MarkedTransaction,
+    Set,
+    SetKeepingTTL,
+    Timestamped,
+    Transaction,
+)
+from hraftd.node.kv.conditions import Exists
+from hraftd.node.kv.lasting.reading import (
+    page_of_changes,
+    page_of_values,
+    write_id,
+    writes_at,
+)
+from hraftd.node.kv.scopes import Scope
+from hraftd.node.kv.store import KeyValueStore
+from hraftd.node.web.undo_plans import undoable_write
+from hraftd.server.requests.refusals import Refusal
+from hraftd.simulator.whole.checks.lasting import differences, permanent_values
+from hraftd.simulator.whole.checks.states import State
+from hraftd.simulator.whole.checks.timeline import Cause, Step, Timeline
+from tests.kv.stores import restored
+
+LIMITS = SharedTuning()
+TIME = 1_800_000_000
+
+
+class Log:
+    """Applies signed commands to a store, in steps if the store asks for that."""
+
+    def __init__(self, *prefixes, shared=LIMITS, **tuning):
+        self.store = KeyValueStore(evolve(DEFAULT_TUNING, shared=shared, **tuning))
+        self.index = 0
+        for prefix in prefixes:
+            self.apply(KeepHistory(prefix, True, TIME))
+
+    def apply(self, command, *authors):
+        self.index += 1
+        signature = Authors(TIME + self.index, authors or (Author("ann"),))
+        encoded = with_authors(signature, encode_command(command))
+        if steps := self.store.apply_in_steps(self.index, encoded):
+            return run_to_completion(steps)
+        return self.store.apply(self.index, encoded)
+
+    def set(self, key, value="v"):
+        self.apply(Set(((key, value),)))
+        return self.index
+
+    def changes(self):
+        return self.store.lasting.changes()
+
+    def complete_after(self, prefix):
+        end = self.store.lasting.complete_after(Scope(prefix))
+        return end and end.at
+
+    def values_at(self, prefix, index):
+        values, after = {}, ""
+        while after is not None:
+            page, after = page_of_values(self.store, prefix, index, after)
+            values |= page
+        return values
+
+    def undo(self, name):
+        return undoable_write(self.store, str(name), int(float(name)), None)
+
+
+def pairs(prefix, count, value="v"):
+    return tuple((f"{prefix}{number}", value) for number in range(count))
+
+
+KEYS = "a/1", "a/2", "a/b/1", "a/b/2", "a/ж", "c/1", "d/1"
+PREFIXES = "a/", "a/b/", "c/"
+
+
+def random_command(rng, now):
+    def operation(key):
+        value, ttl = str(rng.random())[: rng.choice((3, 20))], rng.choice((None, 30))
+        return rng.choice(
+            [Set(((key, value),))] * 4
+            + [Set(((key, value),), ttl), Delete(key)]
+            + [Expire(key, ttl), SetKeepingTTL(key, value)]
+        )
+
+    keys = rng.sample(KEYS, rng.choice((1, 1, 2, 5)))
+    conditions = (Exists(rng.choice(KEYS)),) if rng.random() < 0.3 else ()
+    operations = tuple(map(operation, keys))
+    draw = rng.random()
+    if draw < 0.04:
+        return KeepHistory(rng.choice(PREFIXES), rng.random() < 0.75, TIME)
+    if draw < 0.06:
+        scope = rng.choice([Scope(keys[0], False), Scope(rng.choice(PREFIXES))])
+        return EraseHistory((scope,), TIME)
+    write = rng.choice(
+        [Transaction(conditions, operations, operations[:1])] * 6
+        + [Set(tuple((key, str(rng.random())) for key in keys + keys[:1]))] * 3
+        + [MarkedTransaction((), operations), DeletePrefix(keys[0][:2]), None]
+    )
+    if write is not None and rng.random() < 0.2:
+        write = Idempotent(str(rng.randrange(60)), write)
+    return Timestamped(now, write)
+
+
+@pytest.mark.parametrize("seed", range(12))
+def test_random_commands_agree_with_the_model(seed):
+    rng = Random(seed)
+    small = SharedTuning(
+        lasting_bytes=12_000, lasting_changes=3, lasting_write_keys=4, lasting_gaps=2
+    )
+    roomy = SharedTuning(lasting_changes=1000)
+    shared = small if seed % 2 else roomy
+    log = Log("a/", shared=shared)
+    # This replica applies commands in steps, and keeps restarting from its snapshots.
+    other = Log("a/", shared=shared, many_keys=2, step_keys=1, chunk_keys=2)
+    timeline = Timeline(0)
+    undone = 0
+    for now in range(120):
+        command = random_command(rng, now)
+        assert log.apply(command) == other.apply(command)
+        state = State.of(log.store)
+        timeline.add(log.index, Step(log.index, now, Cause.WRITE, state))
+        assert State.of(other.store).lasting == state.lasting
+        if now % 7 == 0:
+            other.store = restored(other.store.snapshot(), other.store.tuning)
+        assert log.store.lasting.size <= shared.lasting_bytes
+        if now % 4:
+            continue
+        for prefix in PREFIXES:
+            listed = {
+                (
+                    it.index,
+                    it.key,
+                    *(text and text.decode() for text in (it.old, it.new)),
+                )
+                for it in log.changes()
+                if it.key.startswith(prefix)
+            }
+            true = {it[:4] for it in differences(timeline, prefix)}
+            assert listed <= true
+            if (end := log.complete_after(prefix)) is not None:
+                assert listed >= {it for it in true if it[0] > end}
+                index = rng.randint(end, log.index)
+                expected = permanent_values(timeline.at(index).state, prefix)
+                assert log.values_at(prefix, index) == expected
+        undone += check_undo(log, timeline, log.index - rng.randrange(3))
+    assert undone
+
+
+def check_undo(log, timeline, index):
+    """Check that a write is undoable only if that restores exactly what it changed."""
+    try:
+        changes = log.undo(index)
+    except Refusal:
+        return False
+
+    def held(state, key):
+        return state.keys.get(key), key in state.deadlines or key in state.marks
+
+    before, after = timeline.at(index - 1).state, timeline.at(index).state
+    changed = {key for key in KEYS if held(before, key) != held(after, key)}
+    assert {it.key for it in changes} == changed
+    for change in changes:
+        found, is_temporary = held(before, change.key)
+        assert not is_temporary
+        assert change.old == (found and found.value.encode())
+        assert held(timeline.latest.state, change.key) == held(after, change.key)
+    return True
+
+
+def test_other_keys_leave_no_trace():
+    log = Log("a/")
+    log.set("b/secret", "a/")
+    log.apply(DeletePrefix("b/"))
+    assert (log.changes(), log.complete_after("a/")) == ([], 1)
+    assert log.complete_after("b/") is None
+    assert b"secret" not in b"".join(log.store.snapshot())
+
+
+def test_key_keeps_its_last_changes_without_affecting_its_neighbours():
+    log = Log("a/")
+    indexes = [log.set("a/busy") for _ in range(LIMITS.lasting_changes)]
+    assert log.complete_after("a/") == 1
+    indexes.append(log.set("a/busy"))
+    assert [it.index for it in log.changes()] == indexes[1:]
+    assert (log.complete_after("a/"), log.complete_after("a/quiet")) == (indexes[0], 1)
+
+
+def test_full_table_drops_the_oldest_changes_and_stays_outside_the_quota():
+    log, plain = Log("a/", "b/"), Log()
+    first = log.set("a/first")
+    plain.set("a/first")
+    for number in range(40):
+        for each in (log, plain):
+            each.set(f"b/{number}", "x" * (1 << 19))
+    assert log.changes()[-1].key == "b/39"
+    assert log.complete_after("a/") == first
+    assert log.complete_after("b/") == log.changes()[0].index - 1
+    assert log.store.data_bytes == plain.store.data_bytes
+    assert log.store.least_snapshot_size() > LIMITS.lasting_bytes * 2 - (1 << 21)
+
+
+@pytest.mark.parametrize("key", ["a/{}", "a/{}" + "\U0001f680" * 100])
+def test_size_covers_the_memory(key):
+    log = Log("a/")
+    for number in range(20):
+        log.apply(Set(pairs(key.format(number), 100)))
+        log.apply(DeletePrefix("a/"))
+    chunks = [*log.store.snapshot()]
+    gc.collect()
+    tracemalloc.start()
+    try:
+        lasting = restored(chunks).lasting
+        gc.collect()
+        used, _ = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert lasting.size / 2 < used < lasting.size
+
+
+@pytest.mark.parametrize("is_merged", [False, True])
+def test_writes_that_share_an_entry_keep_their_authors(is_merged):
+    log = Log("a/")
+    writes = Set(pairs("b/", 2)), Set(pairs("a/x", 2)), Set(pairs("a/y", 1))
+    authors = Author("ann", None, 2), Author("bob", None, 2), Author(None, "::1", 1)
+    merged = Set(tuple(pair for write in writes for pair in write.pairs))
+    batch = Batch(tuple(batched(write, None) for write in writes), 100)
+    log.apply(merged if is_merged else batch, *authors)
+    assert [(write_id(it), it.key, it.user or it.address) for it in log.changes()] == [
+        ("2.2", "a/x0", "bob"),
+        ("2.2", "a/x1", "bob"),
+        ("2.3", "a/y0", "::1"),
+    ]
+    assert [it.key for it in log.undo("2.2")] == ["a/x0", "a/x1"]
+    for name in ("2", "2.1"):
+        with pytest.raises(Refusal, match=r"has 2\.2 \('a/x0'\), 2\.3"):
+            log.undo(name)
+
+
+@pytest.mark.parametrize("extra", [0, 1])
+def test_write_beyond_the_limit_leaves_a_gap_only_where_it_wrote(extra):
+    log = Log("a/")
+    count = LIMITS.lasting_write_keys + extra
+    for command in (Set(pairs("a/bulk/", count)), DeletePrefix("a/bulk/")):
+        log.apply(command)
+        assert bool(writes_at(log.store, log.index)) == (not extra)
+        assert log.complete_after("a/") == (log.index if extra else 1)
+        assert log.complete_after("a/other/") == 1
+
+
+def test_kept_key_in_a_long_write_is_recorded_but_cannot_undo_it():
+    log = Log("a/kept/")
+    others = pairs("a/bulk/", 2 * LIMITS.lasting_write_keys)
+    for command in (Set((*others, ("a/kept/x", "v"))), DeletePrefix("a/")):
+        log.apply(command)
+        assert (log.changes()[-1].index, log.complete_after("a/kept/")) == (
+            log.index,
+            1,
+        )
+        with pytest.raises(Refusal, match="outside the kept prefixes"):
+            log.undo(log.index)
+
+
+def test_pages_end_between_indexes():
+    log = Log("a/")
+    for number in range(3):
+        log.apply(Set(pairs(f"a/{number}/", 600)))
+    page, more = page_of_changes(log.store, [Scope("a/")], 0, 0)
+    assert (len(page), more) == (1200, True)
+    page, more = page_of_changes(log.store, [Scope("a/")], page[-1].index, 0)
+    assert (len(page), more) == (600, False)
+    assert len(log.values_at("a/", log.index - 1)) == 1200
+
+
+def test_dropping_a_prefix_keeps_what_another_still_covers():
+    log = Log("a/")
+    log.apply(Set((("a/x", "1"), ("a/b/y", "2"))))
+    log.apply(KeepHistory("a/b/", True, TIME))
+    log.apply(KeepHistory("a/", False, TIME))
+    assert [it.key for it in log.changes()] == ["a/b/y"]
+    assert (log.complete_after("a/"), log.complete_after("a/b/")) == (None, 1)
+    with pytest.raises(Refusal, match="incomplete"):
+        log.undo(2)
+
+
+def test_number_of_prefixes_is_limited():
+    log = Log(*(f"{number}/" for number in range(LIMITS.lasting_prefixes)))
+    assert log.apply(KeepHistory("0/", True, TIME)) is True
+    assert log.apply(KeepHistory("new/", True, TIME)) is False
+
+
+def test_erasures_are_remembered_however_many_follow():
+    log = Log("a/")
+    for number in range(2 * LIMITS.lasting_gaps):
+        log.apply(EraseHistory((Scope(f"a/{number}", False),), TIME))
+    lasting = restored(log.store.snapshot()).lasting
+    assert lasting.erased_after(Scope("a/0", False), 1)
+    assert not lasting.erased_after(Scope("b/"), 1)
+
+
+def test_backup_has_no_old_value():
+    log = Log("a/")
+    log.set("a/token", "hunter2")
+    for command in (Set((("a/token", "new"),)), Delete("a/token")):
+        log.apply(command)
+        chunks = [*log.store.snapshot()]
+        redaction = Redaction(None)
+        backup = [redaction.redact(it, is_first=it is chunks[0]) for it in chunks]
+        assert b"hunter2" in b"".join(chunks)
+        assert b"hunter2" not in b"".join(backup)
+        assert restored(filter(None, backup)).lasting.prefixes == ()
+
+
+def test_signature_needs_the_new_version_and_adds_no_weight():
+    command = encode_command(Set(pairs("a/", 500)))
+    signed = with_authors(Authors(TIME, (Author("ann"),)), command)
+    assert command_version(signed) == HISTORY_VERSION
+    assert weight_of(signed) == weight_of(command) > 1
+
+
+def test_damaged_snapshot_is_refused():
+    log = Log("a/")
+    log.set("a/x")
+    *chunks, last = log.store.snapshot()
+    with pytest.raises(CodecError, match="history is malformed"):
+        restored([*chunks, last[:-1] + b"\xc1"])
