@@ -7,6 +7,7 @@ from base64 import b64encode
 import pytest
 
 from hraftd.security.errors import SecurityError
+from hraftd.security.tokens import Tokens
 from hraftd.security.users import (
     Users,
     basic_authorization,
@@ -149,3 +150,14 @@ def test_adding_a_user_with_invalid_fields_fails_immediately() -> None:
         basic_authorization("secret")
     assert "secret" not in str(caught.value)
     assert "secret" not in repr(users(user_line("app", "secret", [])))
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize(("old", "is_kept"), [("short", False), ("o" * 20, True)])
+def test_token_outlasts_an_admin_password_unless_that_was_short(old, is_kept) -> None:
+    text = user_line("app", "x", ["read"]) + "\n"
+    current = Users.parse(text, [old])
+    tokens = Tokens(lambda: current, lambda: "salt")
+    token = tokens.issue(text.split()[1])
+    current = Users.parse(text, ["n" * 20])
+    assert (tokens.find(token) is not None) == is_kept
