@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from pathlib import Path
 from types import SimpleNamespace
 from typing import TYPE_CHECKING
 
@@ -33,6 +34,7 @@ class Directory:
 
     def __init__(self, *, insecure_too: bool = False, **rights: str) -> None:
         self.insecure_too = insecure_too
+        self.directory = Path("secure")
         self.load_error: list[str] = []
         self.suspended, self.is_file_outdated = frozenset(), False
         self._listeners: list[Callable[[], object]] = []
