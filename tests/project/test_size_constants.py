@@ -31,6 +31,7 @@ NOT_TUNED = {
     "not a size, but a code, an index or a time": """
         node.gateway.backups.backup_file._MAX_INDEX
         node.gateway.backups.streaming.MIN_JUMP
+        node.gateway.gateway._USERS_RETRIES
         node.kv.etcd.leases.MAX_STEP
         node.kv.etcd.past_ranges._LONG_AGO
         node.kv.etcd.past_ranges._NEVER

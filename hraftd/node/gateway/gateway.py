@@ -16,7 +16,6 @@ never as *failed*.
 from __future__ import annotations
 
 from contextlib import suppress
-from functools import partial
 from typing import TYPE_CHECKING
 
 from attrs import define
@@ -52,8 +51,7 @@ from hraftd.node.gateway.writes.outcomes import Written, outcome_of
 from hraftd.node.gateway.writes.quota import Quota
 from hraftd.node.gateway.writes.user_check import (
     UserCheck,
-    UsersOutdated,
-    mark_outdated,
+    has_outdated_users,
 )
 from hraftd.node.kv.codec import encode_command, encode_in_steps
 from hraftd.node.kv.commands import (
@@ -99,6 +97,9 @@ ELECTION_SECONDS = 2.0
 #: A node without a leader delays its redirects while its data is fresher than this many
 #: seconds, because leadership is probably being transferred.
 TRANSFER_SECONDS = 1.0
+
+#: How often a write is sent again while this node has yet to apply new users.
+_USERS_RETRIES = round(ELECTION_SECONDS / RETRY_SECONDS)
 
 #: Seconds between the steps that free replaced data. No request waits for them.
 _GARBAGE_SECONDS = 0.001
@@ -209,7 +210,6 @@ class Gateway:
         self._write_deadline = TimeoutQueue(clock, write_timeout)
         self._snapshot_timeout = snapshot_timeout
         retrier = Retrier(clock, ELECTION_SECONDS, count_attempts=False)
-        self._retrier = retrier
         reads = Reads(server, store, clock, read_timeout, retrier)
         self.read = reads.read
         self.until_fresh = reads.until_fresh
@@ -497,19 +497,42 @@ class Gateway:
         authors: FindAuthors,
     ) -> Deferred[Written]:
         """Propose or forward a command; its outcome has the index for clients."""
-
-        def send(command: bytes) -> Deferred[Written]:
-            attempt = partial(self._attempt, command, policy, since, users)
-            return self._retrier.call(attempt, UsersOutdated) if users else attempt()
-
-        def sign_if_asked(failure: Failure) -> Deferred[Written]:
-            if not lacks_authors(failure):
-                return fail(failure)
-            return send(self._authorship.sign(encoded, authors))
-
         if self._authorship.is_needed(encoded):
-            return send(self._authorship.sign(encoded, authors))
-        return send(encoded).addErrback(sign_if_asked)
+            signed = self._authorship.sign(encoded, authors)
+            return self._send(signed, policy, since, users, None, _USERS_RETRIES)
+        return self._send(encoded, policy, since, users, authors, _USERS_RETRIES)
+
+    def _send(
+        self,
+        encoded: bytes,
+        policy: OnFollower,
+        since: int | None,
+        users: Sequence[Writer],
+        authors: FindAuthors | None,
+        retries: int,
+    ) -> Deferred[Written]:
+        """
+        Make an attempt, and another if the leader knows more than this node.
+
+        :param authors: ``None`` if the command is signed already.
+        :param retries: how often to wait for a change of the users.
+        """
+
+        # One errback serves both cases, because every write pays for it.
+        def send_again(failure: Failure) -> Deferred[Written]:
+            if authors is not None and lacks_authors(failure):
+                signed = self._authorship.sign(encoded, authors)
+                return self._send(signed, policy, since, users, None, retries)
+            if not (retries and has_outdated_users(failure)):
+                return fail(failure)
+            waited: Deferred[None] = deferLater(self._clock, RETRY_SECONDS)
+            return waited.addCallback(
+                lambda _: self._send(
+                    encoded, policy, since, users, authors, retries - 1
+                )
+            )
+
+        return self._attempt(encoded, policy, since, users).addErrback(send_again)
 
     def _attempt(
         self,
@@ -537,8 +560,6 @@ class Gateway:
                 ClientRequest(encoded, since, revision),
                 self._write_timeout,
             )
-        if revision is not None:
-            command.addErrback(mark_outdated)
         weight = self.store.command_weight(encoded)
         return self._concurrency_limit.track(weight, len(encoded), command)
 

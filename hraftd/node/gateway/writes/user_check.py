@@ -20,7 +20,6 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Protocol
 
 from attrs import define, field
-from twisted.python.failure import Failure
 
 from hraftd.common.causes import Cause
 from hraftd.errors import Overloaded
@@ -29,6 +28,8 @@ from hraftd.node.kv.commands import SetUsers
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
+
+    from twisted.python.failure import Failure
 
     from hraftd.node.kv.store import KeyValueStore
     from hraftd.server.raft_server import RaftServer
@@ -48,16 +49,10 @@ class Writer(Protocol):
     def credential(self) -> str | bytes: ...
 
 
-class UsersOutdated(Overloaded):
-    """The leader has newer users than the node that has checked a command."""
-
-
-def mark_outdated(failure: Failure) -> Failure:
-    """Give the leader's refusal a class of its own, which errors lose on the wire."""
+def has_outdated_users(failure: Failure) -> bool:
+    """Return whether the leader has newer users than those that allowed a command."""
     error = failure.value
-    if isinstance(error, Overloaded) and error.cause is Cause.USERS_OUTDATED:
-        return Failure(UsersOutdated(str(error), error.cause))
-    return failure
+    return isinstance(error, Overloaded) and error.cause is Cause.USERS_OUTDATED
 
 
 @define(eq=False)
