@@ -25,6 +25,7 @@ extensions = [
     "sphinx.ext.autodoc",
     "docs.extensions.code_links",
     "docs.extensions.interfaces",
+    "docs.extensions.navigation",
 ]
 exclude_patterns = ["build", "benchmarks/figures.rst"]
 nitpicky = True

@@ -73,8 +73,8 @@ _IN_A_CHECKOUT = {
 _FOR_MACHINES = (
     "conf/README.rst",
     "docs/guide/production.rst",
-    "docs/guide/backups-and-upgrades.rst",
-    "docs/guide/troubleshooting.rst",
+    "docs/guide/upgrading.rst",
+    "Recover when a majority is lost",
 )
 
 #: On a busy machine, a cluster may elect another leader at any time. Then
@@ -99,13 +99,16 @@ def typed(text: str) -> list[Command]:
 
 def parts() -> dict[str, str]:
     """Return the pages, and the sections of some pages, that have commands."""
-    found = {page: text_of(page) for page in PAGES if page not in _FOR_MACHINES}
-    # These need no systemd, so they also run where test_systemd.py is skipped.
-    backups = sections(text_of("docs/guide/backups-and-upgrades.rst"))
-    found["Backups"] = backups["Take backups"] + backups["Restore a backup"]
-    for page in ("docs/reference/operations.rst", "docs/reference/recovery.rst"):
-        found.update(sections(found.pop(page)))
-    return {name: text for name, text in found.items() if typed(text)}
+    found = {page: text_of(page) for page in PAGES}
+    for page in ("guide/backups", "reference/operations", "reference/recovery"):
+        found.update(sections(found.pop(f"docs/{page}.rst")))
+    # The restore needs the file that the backup has written.
+    found["Backups"] = found.pop("Take backups") + found.pop("Restore a backup")
+    return {
+        name: text
+        for name, text in found.items()
+        if name not in _FOR_MACHINES and typed(text)
+    }
 
 
 @pytest.mark.parametrize(
@@ -137,10 +140,10 @@ def test_documented_commands_run_and_print_the_documented_output(
             terminal.end()
 
 
-def start_cluster(terminal: Terminal, size: int = 3, options: str = "") -> None:
+def start_cluster(terminal: Terminal, size: int = 3) -> None:
     lines = [one.line for one in typed(text_of("README.rst")) if " --id " in one.line]
     for line in lines[:size]:
-        terminal.type(Command(line + options))
+        terminal.type(Command(line))
 
 
 def start_member(terminal: Terminal, source: str) -> None:
@@ -222,15 +225,7 @@ def prepare(terminal: Terminal, part: str) -> None:
             terminal.type(Command("hraftd set config/color red"))
             terminal.type(Command("hraftd set greeting hello"))
             terminal.type(Command("hraftd backup hraftd.backup"))
-        case "Replace a dead node":
-            start_cluster(terminal, options=" --dead-after 1s")
-            terminal.nodes["node2"].kill()
-            shutil.rmtree(terminal.folder / "node2")
-        case (
-            "Move a node"
-            | "Add, remove and change members"
-            | "docs/reference/replicas.rst"
-        ):
+        case "Move a node" | "Add, remove and change members":
             start_cluster(terminal)
             terminal.nodes["node2"].kill()
         case _ if part not in _WITHOUT_CLUSTER:

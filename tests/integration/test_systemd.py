@@ -19,7 +19,7 @@ import pytest
 
 from hraftd import __version__
 from hraftd.cli.tap import STOP_TIMEOUT
-from tests.project.pages import blocks, commands, text_of
+from tests.project.pages import blocks, commands, sections, text_of
 from tests.tools.processes import ROOT, until
 
 UNIT = ROOT / "conf/hraftd@.service"
@@ -51,7 +51,10 @@ _GUIDE = text_of("docs/guide/production.rst")
 [_SETTINGS] = blocks(_GUIDE, "ini")
 [_VARIABLES] = blocks(_GUIDE, "sh")
 [_PROGRAM] = blocks(_GUIDE, "python")
-_RECOVERY = text_of("docs/guide/troubleshooting.rst")
+_BACKUPS = sections(text_of("docs/guide/backups.rst"))
+_RECOVERY = sections(text_of("docs/reference/recovery.rst"))[
+    "Recover when a majority is lost"
+]
 
 #: Steps that the guide describes only in prose, keyed by the start of the next command.
 _MEANWHILE = {
@@ -157,7 +160,8 @@ class Machine:
     reason="needs root, and in Debian: apt install systemd-container",
 )
 def test_documented_systemd_commands_work(tmp_path: Path) -> None:
-    text = _GUIDE + text_of("docs/guide/backups-and-upgrades.rst") + _RECOVERY
+    backups = _BACKUPS["Take backups"] + _BACKUPS["Restore a backup"]
+    text = _GUIDE + backups + text_of("docs/guide/upgrading.rst") + _RECOVERY
     machine = Machine(tmp_path)
     # The status after the setup, the replacement, the upgrade, the rollback and the
     # recovery.

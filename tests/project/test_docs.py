@@ -89,7 +89,7 @@ def test_contributing_guide_lists_the_commit_of_each_tested_release() -> None:
 
 #: Besides the changelog. The benchmarks' figures record which release was measured.
 _MAY_NAME_RELEASES = (
-    "docs/reference/upgrading.rst",
+    "docs/guide/upgrading.rst",
     "docs/reference/compatibility.rst",
     "docs/contributing.rst",
     "docs/benchmarks/figures.rst",
