@@ -200,6 +200,15 @@ def test_theme_reaches_its_rare_situations(theme, prefix) -> None:
     pytest.fail(f"no schedule has {missing}")
 
 
+@pytest.mark.medium
+@not_on_windows
+def test_secure_nodes_serve_and_deny_their_users() -> None:
+    result = run(partial(WholeSchedule, seconds=3, only=["secure users"]), 1)
+    assert result.failure is None
+    assert result.seen["write: 200"]
+    assert result.seen["write: 401"]
+
+
 @not_on_windows
 @pytest.mark.release
 def test_every_event_that_can_trigger_a_fault_is_announced(monkeypatch) -> None:

@@ -22,6 +22,7 @@ from hraftd.node.listening import CannotStart
 from hraftd.node.node import Node
 from hraftd.node.resources.memory import MemoryLimit
 from hraftd.node.system import System
+from hraftd.peers.links import PeerLinks
 from hraftd.raft.configuration import Server
 from hraftd.simulator.whole.checks.acknowledgements import Acknowledgements
 from hraftd.simulator.whole.checks.promises import Promise
@@ -38,7 +39,11 @@ from hraftd.simulator.whole.checks.timeline import (
 )
 from hraftd.simulator.whole.long_work import LongWork
 from hraftd.simulator.whole.probes import Probes, after, alongside, before
-from hraftd.simulator.whole.security import directory_of, leaving_out_tls
+from hraftd.simulator.whole.security import (
+    directory_of,
+    leaving_out_tls,
+    without_security,
+)
 from hraftd.simulator.whole.situations import Situation
 from hraftd.simulator.whole.system.disk import SimulatedStorage
 from hraftd.simulator.whole.system.reactor import SimulatedReactor
@@ -452,6 +457,7 @@ class RunningNode:
             time_of_day=machine.time_of_day,
             new_storage=self._new_storage,
             new_store=self._new_store,
+            new_links=without_security(PeerLinks),
             new_instance=lambda: repr(self.reactor.seconds()),
             measures_process=False,
             memory_limit=lambda: MemoryLimit(1 << 30, "the simulated machine"),

@@ -20,7 +20,6 @@ from zope.interface import implementer
 from hraftd.client.transport.connections import new_agent
 from hraftd.node.native_ports import NativePorts
 from hraftd.peers.inbound import PeerFactory
-from hraftd.peers.links import PeerLinks
 from hraftd.security.access import without_tls
 from hraftd.security.directory import make_directory
 from hraftd.security.users import basic_authorization
@@ -75,17 +74,17 @@ class _PlainPorts(NativePorts):
         return _AdminAgent(new_agent(self._reactor))
 
 
-def _plain(build: Callable[..., object]) -> Callable[..., object]:
+def without_security[T](build: Callable[..., T]) -> Callable[..., T]:
+    """Return a constructor of connections to peers that ignores ``security``."""
     return lambda *given, **named: build(*given, **named | {"security": None})
 
 
 @contextmanager
 def leaving_out_tls() -> Iterator[None]:
-    """Make the secure nodes that start in this block use no TLS."""
+    """Make the secure nodes that start in this block listen without TLS."""
     with patch.multiple(
         "hraftd.node.wiring",
         NativePorts=lambda settings, _, reactor: _PlainPorts(settings, None, reactor),
-        PeerLinks=_plain(PeerLinks),
-        PeerFactory=_plain(PeerFactory),
+        PeerFactory=without_security(PeerFactory),
     ):
         yield
