@@ -87,6 +87,8 @@ def show(new_page: Callable[..., Any]) -> Callable[..., Any]:
             name = name.partition("?")[0].strip("/") or "index.html"
             if name == "events":
                 return route.fulfill(body=body) if events else route.abort()
+            if name == "kept-prefixes":
+                return route.fulfill(json={"prefixes": []})
             if name == "key":
                 return route.fulfill(json=listed)
             file = DIRECTORY / name

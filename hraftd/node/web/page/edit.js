@@ -68,6 +68,10 @@ export class Edit {
     this.setDeadline(expires);
   }
 
+  get isUntouched() {
+    return this.draft.value === this.draft.original;
+  }
+
   /** Note when the key expires. If it has to be created again, it gets the longest TTL that was seen. */
   setDeadline(expires) {
     this.expires = expires;

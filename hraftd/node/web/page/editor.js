@@ -1,4 +1,5 @@
 /** The dialog that shows one Edit at a time. Every change takes two clicks, and the second says what it will do. */
+import { Changes } from "./changes.js";
 import { get, mark, say } from "./dom.js";
 import { Edit } from "./edit.js";
 import { RECORD } from "./etcd.js";
@@ -45,11 +46,12 @@ export class Editor {
   /** The edit that the dialog shows, or null if it is closed. */
   edit = null;
 
-  /** `report` receives the outcome of each write that the dialog does not show, and the key as it was written. */
+  /** `report` receives the outcome of each write that the dialog does not show, and the keys as written. */
   constructor(store, report) {
     const dialog = get("editor");
     const form = dialog.querySelector("form");
     Object.assign(this, { store, report, dialog, form });
+    this.changes = new Changes(get("key-history"), store, (words, written) => this.undone(words, written));
     // Neither a double click nor a key that is held down confirms anything.
     form.addEventListener("click", (event) => {
       if (!ACTIONS[event.target.name]) return;
@@ -77,7 +79,7 @@ export class Editor {
   /** Keep a changed value when Escape is first pressed. */
   confirmEscape(event) {
     const { edit } = this;
-    if (edit.sending || edit.draft.value === edit.draft.original) return;
+    if (edit.sending || edit.isUntouched) return;
     if (edit.asked === "discard" && !event.repeat) return;
     event.preventDefault();
     edit.asked = "discard";
@@ -114,11 +116,30 @@ export class Editor {
     this.dialog.showModal();
     (this.edit.isNew ? form.key : form.value).focus();
     form.value.scrollTop = 0;
+    this.showHistory();
+  }
+
+  /** Show or refresh the history of the open key, if it is kept. */
+  showHistory() {
+    const { edit } = this;
+    const isKept = Boolean(edit) && !edit.isNew && !edit.kind && this.store.isKept(edit.key);
+    get("key-history").hidden = !isKept;
+    return this.changes.show(isKept ? { key: edit.key } : null);
+  }
+
+  /** Close the editor after an undo of its key, since its value is outdated, unless the user has typed another. */
+  undone(words, written) {
+    const { edit } = this;
+    if (edit?.isUntouched && written.some(({ key }) => key === edit.key)) this.close();
+    else if (edit) edit.outcome = words;
+    this.draw();
+    this.report(words, written);
   }
 
   close() {
     this.edit = null;
     this.form.reset();
+    this.showHistory();
     for (const text of this.dialog.querySelectorAll("h2, p, [name=theirs]")) say(text, "");
     this.dialog.close();
   }
@@ -156,7 +177,7 @@ export class Editor {
     if (edit === this.edit && edit.outcome) return this.draw();
     if (edit === this.edit) this.close();
     const success = edit.written ? `${done}.` : `${done}, but it has changed again since.`;
-    return this.report(`${visible(edit.key)}: ${edit.outcome || success}`, edit.written);
+    return this.report(`${visible(edit.key)}: ${edit.outcome || success}`, edit.written ? [edit.written] : []);
   }
 
   draw() {

@@ -18,6 +18,8 @@ export class Store {
   cluster = null;
   /** The attempts that may have been carried out, or may yet be, although no response has said so. */
   doubts = [];
+  /** The prefixes whose history is kept. */
+  kept = [];
 
   constructor(node) {
     Object.assign(this, { node, etcd: new EtcdKeys(node) });
@@ -42,6 +44,16 @@ export class Store {
     if (answer.index < seen && !parameters.at) answer = await get({ level: "linearizable" });
     this.index = Math.max(this.index, answer.index ?? 0);
     return answer;
+  }
+
+  /** Read which prefixes are kept. If the node cannot tell, the last answer has to do. */
+  async refreshKept() {
+    if (!this.node.rights.read.length) this.kept = [];
+    else this.kept = await this.read("kept-prefixes").then(({ prefixes }) => prefixes, () => this.kept);
+  }
+
+  isKept(name) {
+    return this.kept.some((prefix) => name.startsWith(prefix));
   }
 
   /** Read a listed key again; undefined if it is gone. */

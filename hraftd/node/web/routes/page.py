@@ -20,6 +20,10 @@ both values. Editing a key preserves its TTL and its line endings. After "Perhap
 saved", it is safe to save again. Locks and the keys of ``present`` can only be deleted.
 etcd's keys follow hraftd's own, under their real names, and can only be read.
 
+**History.** A key under a kept prefix shows its changes below its value, and a search
+for such a prefix offers the changes of all its keys, including deleted ones. *Undo*
+shows what it will do, and reverts the whole write.
+
 **Behind a proxy**, each request may reach another node. The page shows the account of
 the node that sends it events, and never lists an older state than it has already seen.
 
