@@ -284,7 +284,7 @@ class MemberService:
 
     def _urls(self, request: AnyRequest) -> Urls:
         scheme = "https" if request.isSecure() else "http"
-        return self._context.urls or Urls(scheme, scheme)
+        return self._context.options.urls or Urls(scheme, scheme)
 
     def _members(self, request: AnyRequest) -> list[EtcdMember]:
         configuration = self._context.server.configuration

@@ -27,6 +27,7 @@ if TYPE_CHECKING:
     from hraftd.node.web.connections.request import Request as HttpRequest
     from hraftd.node.web.monitoring.http_metrics import HttpMetrics
     from hraftd.node.web.responses import PendingResponse
+    from hraftd.node.web.site import SiteOptions
     from hraftd.node.web.watching.watchers import Watchers
     from hraftd.security.certificates import Certificate
     from hraftd.server.monitoring.stats import PeerTraffic
@@ -107,7 +108,7 @@ class SiteContext:
     peers: PeerStats
     members: Members
     node_warnings: WarningSource
-    urls: Urls | None
+    options: SiteOptions
     #: The warnings that requests have given rise to.
     _request_warnings: list[str] = field(factory=list, init=False)
 

@@ -332,7 +332,7 @@ class HttpSite(HTTPFactory):
             peers=self._peers,
             members=self._members,
             node_warnings=self._warnings,
-            urls=self._options.urls,
+            options=self._options,
         )
 
     @cached_property

@@ -46,7 +46,7 @@ class AuthService:
         """
         context = self._context
         if context.access.permissions is None:
-            return context.urls is not None
+            return context.options.urls is not None
         return context.file_users is None
 
     async def _query(

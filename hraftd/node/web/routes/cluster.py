@@ -58,7 +58,7 @@ class ClusterAPI:
         self._status_warnings = context.status_warnings
         self._application = context.gateway.application.name
         self._version = context.connected_version
-        self._has_etcd_flags = context.urls is not None
+        self._has_etcd_flags = context.options.urls is not None
 
     @app.route("/status", methods=["GET"])
     def status(self, request: Request) -> bytes:

@@ -97,7 +97,7 @@ class ClusterEvents:
         self._timeline = context.timeline
         self._timeline.listeners.append(self._send_moment)
         self._leader = LeaderReport(context.members)
-        self._asks_peer_port = context.urls is not None
+        self._asks_peer_port = context.options.urls is not None
         self._status_warnings = context.status_warnings
         self._application = context.gateway.application.name
         #: Whether to query the leader. If pages are served over TLS but this node has
