@@ -20,6 +20,7 @@ from hraftd.simulator.whole.faults import KINDS, FaultPlan
 from hraftd.simulator.whole.machines import Moment
 from hraftd.simulator.whole.operations.impairments import IMPAIRMENTS
 from hraftd.simulator.whole.operations.operator import ACTIONS, RETIREMENTS, SLIPS
+from hraftd.simulator.whole.small_limits import LASTING
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
@@ -72,6 +73,8 @@ class Plan:
     has_etcd_users: bool = False
     #: Whether the nodes are secure, and the operator only manages their users.
     has_secure_users: bool = False
+    #: Whether a user keeps the lasting history of some keys, and checks it.
+    keeps_history: bool = False
 
     @property
     def fills_quota(self) -> bool:
@@ -567,6 +570,14 @@ def _secure_users(plan: Plan, rng: Random) -> Plan:
     return evolve(_etcd_users(plan, rng), has_etcd_users=False, has_secure_users=True)
 
 
+def _lasting_history(plan: Plan, rng: Random) -> Plan:
+    """Keep a history during batches, long commands, snapshots or disasters."""
+    themes = _forwarded_batches, _long_commands, _lagging_nodes, _failovers, _disasters
+    plan = rng.choice(themes)(plan, rng)
+    limits = *plan.small_limits, *_some(rng, LASTING, 0.3)
+    return evolve(plan, keeps_history=True, small_limits=limits)
+
+
 #: Each theme's function, and its relative frequency.
 THEMES: dict[str, tuple[Callable[[Plan, Random], Plan], int]] = {
     "anything": (_anything, 6),
@@ -601,4 +612,5 @@ THEMES: dict[str, tuple[Callable[[Plan, Random], Plan], int]] = {
     # Only on request, because a random theme would change every recorded seed.
     "new release": (_new_release, 0),
     "secure users": (_secure_users, 0),
+    "lasting history": (_lasting_history, 0),
 }

@@ -49,6 +49,10 @@ class Promise(Enum):
     #: snapshot or a restore, or if the listed keys have changed and the undo log is
     #: small.
     LISTINGS = "a listing of several pages shows one state"
+    #: Each listed change has happened, and has an author and a time. None is missing
+    #: after the index from which the history claims to be complete. Values at an index
+    #: are exact or refused, and so is an undo. Erased values are gone.
+    LASTING = "the lasting history is true, and says from where it is complete"
     #: This holds even if etcd's keys are also written through hraftd's own API. A range
     #: is refused as compacted only for the documented reasons.
     PAST = "a read at an earlier revision is right or refused"
