@@ -1,4 +1,4 @@
-# A starting set of alerts; docs/reference/node.rst explains the metrics. The job name matches
+# A starting set of alerts; a node's /metrics explains each metric. The job name matches
 # prometheus.yml. The thresholds suit a cluster on one site, with disks that sync in a few
 # milliseconds: watch your own metrics for a week, then adjust them.
 #
