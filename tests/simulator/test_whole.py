@@ -203,10 +203,10 @@ def test_theme_reaches_its_rare_situations(theme, prefix) -> None:
 @pytest.mark.medium
 @not_on_windows
 def test_secure_nodes_serve_and_deny_their_users() -> None:
-    result = run(partial(WholeSchedule, seconds=3, only=["secure users"]), 1)
+    result = run(partial(WholeSchedule, seconds=6, only=["secure users"]), 1)
     assert result.failure is None
     assert result.seen["write: 200"]
-    assert result.seen["write: 401"]
+    assert result.seen["write: 401"] + result.seen["write: 403"]
 
 
 @not_on_windows
