@@ -101,7 +101,15 @@ class Waste:
         return gain >= max(enough, self._tuning.least_gain_bytes)
 
     def is_crowding(self, log_bytes: int, room: float) -> bool:
-        """Return whether the waste has taken half the room that a snapshot leaves."""
+        """
+        Return whether to take a snapshot now, while the disk still has room for one.
+
+        That is the case once the obsolete data in the stored snapshot and the log is
+        as large as the space that would stay free while a new snapshot is written. A
+        snapshot that would free very little is not worth taking.
+
+        :param room: the bytes that are available for a snapshot.
+        """
         size = self.size()
         gain = self._base + log_bytes - size
         least = max(size * _GAIN_SHARE, self._tuning.least_gain_bytes)
