@@ -216,10 +216,9 @@ def test_help_shows_the_real_snapshot_defaults() -> None:
 
 
 def test_documented_routes_match_the_http_api() -> None:
-    """Every API route is listed, and has its own section."""
+    """Every API route has its own section, and any table of routes is complete."""
     references = (f"reference/{it}" for it in ("http-api", "cluster-api", "history"))
     pages = *references, "classes/remote-calls"
-    text = "".join(text_of(f"docs/{page}.rst") for page in pages)
     apps = [api.app for api in APIS if api is not PageAPI]
     rules = [rule for app in apps for rule in app.url_map.iter_rules()]
     routes = {
@@ -227,9 +226,14 @@ def test_documented_routes_match_the_http_api() -> None:
         for rule in rules
         for method in (rule.methods or set()) - {"HEAD"}
     }
-    listed = set(re.findall(r"^``([A-Z]+ /\S*)``  ", text, re.M))
-    assert listed == routes
-    assert set(re.findall(r"^([A-Z]+ /\S+)\n-+$", text, re.M)) == routes
+    documented = set()
+    for page in pages:
+        text = text_of(f"docs/{page}.rst")
+        headings = set(re.findall(r"^([A-Z]+ /\S+)\n-+$", text, re.M))
+        if listed := set(re.findall(r"^``([A-Z]+ /\S*)``  ", text, re.M)):
+            assert listed == headings, page
+        documented |= headings
+    assert documented == routes
 
 
 def _as_written(rule: str) -> str:
