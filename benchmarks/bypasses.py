@@ -44,7 +44,7 @@ main()
 #: What each node does before it starts.
 _CHANGES = {
     "as it is": "",
-    "without the fast path": "from hraftd.node.web.site import SiteOptions\n"
+    "without the fast path": "from hraftd.node.web.context import SiteOptions\n"
     "SiteOptions.__init__.__kwdefaults__['fast_path'] = False",
     "without the reactor's patches": "patches.install_epoll_loop = lambda _: None\n"
     "patches.write_directly = lambda transport, data: transport.write(data)",

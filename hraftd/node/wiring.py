@@ -48,7 +48,8 @@ from hraftd.node.secure_setup import (
     reminders,
 )
 from hraftd.node.warnings import NodeWarnings
-from hraftd.node.web.site import HttpSite, SiteOptions
+from hraftd.node.web.context import SiteOptions
+from hraftd.node.web.site import HttpSite
 from hraftd.peers.hello import Versions
 from hraftd.peers.inbound import PeerFactory
 from hraftd.server.identity.comparison import decode_recovery

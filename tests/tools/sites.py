@@ -22,7 +22,8 @@ from hraftd.node.gateway.application import ApplicationSlot
 from hraftd.node.gateway.gateway import Gateway
 from hraftd.node.gateway.writes.version_gate import VersionGate
 from hraftd.node.member_queries import MemberQueries
-from hraftd.node.web.site import HttpSite, SiteOptions
+from hraftd.node.web.context import SiteOptions
+from hraftd.node.web.site import HttpSite
 from hraftd.server.monitoring.stats import PeerTraffic
 from hraftd.server.raft_server import RaftServer
 from tests.tools.seeds import SEED
@@ -107,7 +108,7 @@ def build_site(
     """
     Return a site that serves the native API and etcd's API through ``gateway``.
 
-    :param options: fields of :class:`~hraftd.node.web.site.SiteOptions`.
+    :param options: fields of :class:`~hraftd.node.web.context.SiteOptions`.
     """
     access = None if security is None else lambda: security.access()
     return HttpSite(

@@ -10,7 +10,8 @@ from twisted.logger import Logger
 from hraftd.common.releases import CURRENT, PeerVersion
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Iterable, Mapping
+    from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+    from pathlib import Path
 
     from twisted.internet.defer import Deferred
     from twisted.internet.interfaces import IReactorTime
@@ -24,10 +25,10 @@ if TYPE_CHECKING:
     from hraftd.node.web.access.origin_checks import OriginChecks
     from hraftd.node.web.connections.channel import Channel
     from hraftd.node.web.connections.protocols import GrpcHandler
+    from hraftd.node.web.connections.proxies import Network
     from hraftd.node.web.connections.request import Request as HttpRequest
     from hraftd.node.web.monitoring.http_metrics import HttpMetrics
     from hraftd.node.web.responses import PendingResponse
-    from hraftd.node.web.site import SiteOptions
     from hraftd.node.web.watching.watchers import Watchers
     from hraftd.security.certificates import Certificate
     from hraftd.server.monitoring.stats import PeerTraffic
@@ -86,6 +87,29 @@ class Urls:
     uses_common_names: bool = False
     #: The certificate that this node has created for its client ports, if any.
     self_signed: Certificate | None = None
+
+
+@frozen(kw_only=True)
+class SiteOptions:
+    """The settings of an :class:`~hraftd.node.web.site.HttpSite`."""
+
+    #: The origins of web pages that may read and write, such as
+    #: ``http://localhost:3000``.
+    allowed_origins: Sequence[str]
+    #: The proxies whose ``X-Forwarded-For`` is trusted.
+    trusted_proxies: Sequence[Network]
+    #: How many clients may be connected; ``None`` for no limit. Up to three quarters of
+    #: the clients may be watchers.
+    max_connections: int | None
+    #: Whether the metrics include the standard metrics of the process.
+    measures_process: bool
+    #: How the members are reached; ``None`` unless they were started with etcd's flags.
+    urls: Urls | None
+    #: The node's data directory; ``None`` if it keeps its data in memory.
+    data_dir: Path | None
+    #: Whether to bypass twisted.web, for speed, when a request reads or writes keys and
+    #: uses no unusual HTTP features. The responses are the same either way.
+    fast_path: bool = True
 
 
 @frozen

@@ -16,7 +16,6 @@ from functools import cached_property
 from itertools import islice
 from typing import TYPE_CHECKING, Any, cast
 
-from attrs import frozen
 from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IProtocolNegotiationFactory
 from twisted.internet.task import deferLater
@@ -44,7 +43,6 @@ if TYPE_CHECKING:
         Mapping,
         Sequence,
     )
-    from pathlib import Path
 
     from prometheus_client.metrics_core import Metric
     from twisted.internet.interfaces import IAddress, IReactorTime
@@ -55,14 +53,13 @@ if TYPE_CHECKING:
     from hraftd.node.web.access.audit import AuditLog
     from hraftd.node.web.any_request import AnyRequest
     from hraftd.node.web.connections.protocols import GrpcHandler, Restriction
-    from hraftd.node.web.connections.proxies import Network
     from hraftd.node.web.connections.request import Request
     from hraftd.node.web.context import (
         EtcdRoutes,
         Members,
         PeerStats,
         SiteContext,
-        Urls,
+        SiteOptions,
         WarningSource,
     )
     from hraftd.node.web.monitoring.metrics import Metrics
@@ -107,29 +104,6 @@ def _has_route(method: bytes, parts: Sequence[bytes | str]) -> bool:
     from hraftd.node.web.root import has_route
 
     return has_route(method, parts)
-
-
-@frozen(kw_only=True)
-class SiteOptions:
-    """The settings of an :class:`HttpSite`."""
-
-    #: The origins of web pages that may read and write, such as
-    #: ``http://localhost:3000``.
-    allowed_origins: Sequence[str]
-    #: The proxies whose ``X-Forwarded-For`` is trusted.
-    trusted_proxies: Sequence[Network]
-    #: How many clients may be connected; ``None`` for no limit. Up to three quarters of
-    #: the clients may be watchers.
-    max_connections: int | None
-    #: Whether the metrics include the standard metrics of the process.
-    measures_process: bool
-    #: How the members are reached; ``None`` unless they were started with etcd's flags.
-    urls: Urls | None
-    #: The node's data directory; ``None`` if it keeps its data in memory.
-    data_dir: Path | None
-    #: Whether to bypass twisted.web, for speed, when a request reads or writes keys and
-    #: uses no unusual HTTP features. The responses are the same either way.
-    fast_path: bool = True
 
 
 @implementer(IProtocolNegotiationFactory)
