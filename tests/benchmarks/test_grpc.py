@@ -36,7 +36,7 @@ PREFIXES = Kind.RANGE, Kind.COUNT
 def test_grpc_load_needs_both_go_and_its_grpc_library(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, has_go: bool, has_library: bool
 ) -> None:
-    monkeypatch.setattr(grpc, "_GOPATH", tmp_path)
+    monkeypatch.setattr(grpc, "GOPATH", tmp_path)
     monkeypatch.setattr(shutil, "which", lambda name: name if has_go else None)
     if has_library:
         (tmp_path / "src" / "google.golang.org" / "grpc").mkdir(parents=True)

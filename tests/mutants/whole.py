@@ -220,11 +220,12 @@ WHOLE_MUTANTS = (
         "a listing takes its index before it waits for the read barrier",
         "node.web.routes.keys",
         "            await wait_until_fresh(request, freshness).as_deferred()\n"
-        "            body = self._list(request, requested)\n",
+        "            # The listings that have waited",
         "            index = self._gateway.applied_index\n"
         "            await wait_until_fresh(request, freshness).as_deferred()\n"
         "            listing = self._page(requested)\n"
-        "            body = keys_listed(request, index, listing, None, None)\n",
+        "            return keys_listed(request, index, listing, None, None)\n"
+        "            # The listings that have waited",
     ),
     _bug(
         "a read-only etcd transaction is served from local state",
