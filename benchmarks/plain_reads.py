@@ -30,9 +30,7 @@ _REQUEST = b"GET /key/key HTTP/1.1\r\nHost: localhost\r\nX-Request-Id: %d\r\n\r\
 
 
 @frozen
-class Load:
-    """Requests that clients send to one node."""
-
+class _Load:
     name: str
     #: The first node is the leader.
     node: int
@@ -40,25 +38,18 @@ class Load:
     requests: int
     #: Whether the requests are identical, so that the node may cache the response.
     is_repeated: bool = True
-    #: Has a placeholder for the number of the request.
-    request: bytes = _REQUEST
-    #: The number after which the requests repeat.
-    period: int = sys.maxsize
-
-    def request_for(self, number: int) -> bytes:
-        return self.request % (0 if self.is_repeated else number % self.period)
 
 
 _LOADS = (
-    Load("leader, 64 clients", 0, 64, 25_600),
-    Load("leader, 64 clients, no cache", 0, 64, 12_800, is_repeated=False),
-    Load("follower, 64 clients", 1, 64, 12_800),
-    Load("follower, 64 clients, no cache", 1, 64, 12_800, is_repeated=False),
-    Load("follower, one client", 1, 1, 2000),
+    _Load("leader, 64 clients", 0, 64, 25_600),
+    _Load("leader, 64 clients, no cache", 0, 64, 12_800, is_repeated=False),
+    _Load("follower, 64 clients", 1, 64, 12_800),
+    _Load("follower, 64 clients, no cache", 1, 64, 12_800, is_repeated=False),
+    _Load("follower, one client", 1, 1, 2000),
 )
 
 
-class Cluster:
+class _Cluster:
     """Three nodes without disks."""
 
     def __init__(self, stack: ExitStack, checkout: Path, *options: str) -> None:
@@ -76,15 +67,10 @@ class Cluster:
             with Client([f"localhost:{port}"], timeout=60) as client:
                 client.set("key", "x" * 100)
 
-    @property
-    def address(self) -> str:
-        """The leader's HTTP address."""
-        return f"localhost:{self._ports[0]}"
-
     def _seconds(self) -> float:
         return float(sum(sum(it.cpu_times()[:2]) for it in self._processes))
 
-    def measure(self, load: Load) -> float:
+    def measure(self, load: _Load) -> float:
         """Return the nodes' microseconds for each request."""
         address = "127.0.0.1", self._ports[load.node]
         with ExitStack() as stack:
@@ -95,7 +81,7 @@ class Cluster:
             began = self._seconds()
             for first in range(0, load.requests, load.connections):
                 for number, connection in enumerate(connections, first):
-                    connection.sendall(load.request_for(number))
+                    connection.sendall(_REQUEST % (0 if load.is_repeated else number))
                 for connection in connections:
                     response = connection.recv(4096)
                     assert response.startswith(b"HTTP/1.1 200")
@@ -106,8 +92,8 @@ class Cluster:
 def main() -> None:
     other = Path(sys.argv[1]) if sys.argv[1:] else ROOT
     with ExitStack() as stack:
-        plain = Cluster(stack, ROOT)
-        local = Cluster(stack, other, "--read-level", "local")
+        plain = _Cluster(stack, ROOT)
+        local = _Cluster(stack, other, "--read-level", "local")
         for load in _LOADS:
             pairs = [(plain.measure(load), local.measure(load)) for _ in range(ROUNDS)]
             ours, theirs = map(median, zip(*pairs, strict=True))
