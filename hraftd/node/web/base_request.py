@@ -23,7 +23,9 @@ class BaseRequest:
 
     @property
     def address(self: Any) -> str:
-        return address_of(self)
+        # Every write asks for this, and most nodes have no proxy.
+        channel = self.channel
+        return address_of(self) if channel.site.trusted_proxies else channel.address
 
     @property
     def output(self: Any) -> Output:

@@ -18,6 +18,7 @@ from hraftd.common.causes import Cause
 from hraftd.errors import Overloaded
 from hraftd.node.kv.codec import decode_command, kind_of
 from hraftd.node.kv.codec.authors import Author, Authors, with_authors
+from hraftd.node.kv.codec.headers import VERSIONED
 from hraftd.node.kv.commands import KeepHistory
 from hraftd.node.kv.lasting.table import may_concern
 
@@ -89,7 +90,7 @@ class Authorship:
         self._record(core.log.last_index + 1, command)
 
     def _record(self, log_index: int, command: bytes) -> None:
-        if kind_of(command) is KeepHistory:
+        if command[:1] == VERSIONED and kind_of(command) is KeepHistory:
             choice = decode_command(command)
             assert isinstance(choice, KeepHistory)
             self._appended[log_index] = choice.prefix

@@ -20,6 +20,7 @@ import msgspec
 
 from hraftd.common.encoding.entries import CodecError
 from hraftd.node.kv.codec import kind_of
+from hraftd.node.kv.codec.headers import KINDS
 from hraftd.node.kv.commands import (
     Batch,
     Delete,
@@ -117,11 +118,19 @@ def may_concern(command: bytes, prefixes: Sequence[str]) -> bool:
     """
     if not prefixes:
         return False
-    if (kind := kind_of(command)) not in _WRITES:
+    # Most commands have no envelope, so their first letter is enough.
+    if (
+        KINDS.get(command[:1]) not in _WRITES
+        and (kind := kind_of(command)) not in _WRITES
+    ):
         return kind is DeletePrefix
     if len(command) * len(prefixes) > _SEARCHED_BYTES:
         return True
-    return any(map(command.__contains__, map(str.encode, prefixes)))
+    # This runs for every entry, and a loop is faster than any().
+    for prefix in prefixes:  # noqa: SIM110
+        if command.find(prefix.encode()) >= 0:
+            return True
+    return False
 
 
 class LastingHistory:

@@ -41,8 +41,8 @@ def address_of(request: AnyRequest) -> str:
     """Return the client's IP address, as a request's ``address`` gives it."""
     peer: str = request.channel.address
     proxies = request.channel.site.trusted_proxies
-    sent = proxies and request.requestHeaders.getRawHeaders(b"X-Forwarded-For")
-    if not sent:
+    sent = request.requestHeaders.getRawHeaders(b"X-Forwarded-For")
+    if sent is None or not proxies:
         return peer
     # A client may send any bytes, and its request must still be audited.
     return client_address(peer, b",".join(sent).decode("latin-1"), proxies)
