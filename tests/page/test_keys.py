@@ -340,7 +340,7 @@ def test_everything_of_a_user_goes_with_their_rights_or_their_session(
         return "salary" not in str(texts) and "classified" not in str(texts)
 
     begin(users[0])
-    assert f"--secure {secure}" in page.inner_text("#second pre")
+    assert "--secure SECURITY_DIRECTORY" in page.inner_text("#second pre")
     press(page, "New key")
     save(page, "classified")
     is_saved(page)

@@ -361,6 +361,22 @@ def test_page_event_stream_is_closed_when_its_user_is_removed() -> None:
     assert page.transport.disconnecting
 
 
+def test_page_event_stream_names_the_security_directory_only_to_administrators():
+    nodes = SecureNodes(app="write", operator="admin")
+    path = json.dumps(str(nodes.directory.directory.absolute()))[1:-1].encode()
+    streams = {}
+    for user in ("admin", "operator", "app"):
+        streams[user] = page = nodes.connect()[0]
+        events = page.send(request("GET /events", user))
+        page.node.clock.advance(1)
+        assert b'"isSecure":true' in events
+        assert (path in page.transport.value()) is (user != "app")
+    nodes.directory.change(app="write", operator="write call")
+    nodes.nodes[0].clock.advance(0)
+    assert streams["operator"].transport.disconnecting
+    assert not streams["admin"].transport.disconnecting
+
+
 @pytest.mark.medium
 def test_rechecking_access_rights_of_many_watches_does_not_block_the_node() -> None:
     nodes = SecureNodes(app="read:app/")

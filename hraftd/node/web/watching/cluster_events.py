@@ -47,7 +47,7 @@ def _event(content: Mapping[str, object]) -> bytes:
     return f"data: {_encode(content)}\n\n".encode()
 
 
-def _announce_rights(request: Request) -> bytes:
+def _announce_rights(request: Request, secure_directory: str | None) -> bytes:
     """
     Return the event that tells a page which keys its user may read and write.
 
@@ -56,8 +56,8 @@ def _announce_rights(request: Request) -> bytes:
     """
     if request.as_user is None:
         return b""
-    rights = rights_event(request.as_user)
-    request.may_continue = lambda user: rights_event(user) == rights
+    rights = rights_event(request.as_user, secure_directory)
+    request.may_continue = lambda user: rights_event(user, secure_directory) == rights
     return _event(rights)
 
 
@@ -105,9 +105,10 @@ class ClusterEvents:
         self._reaches_leader = True
         self._has_access = context.file_users is not None or self._asks_peer_port
         #: The value of ``--secure`` that a further node on this machine would need.
-        self._secure_directory = context.file_users and shlex.quote(
-            str(context.file_users.security.directory.absolute())
-        )
+        self._secure_directory: str | None = None
+        if context.file_users is not None:
+            directory = context.file_users.security.directory
+            self._secure_directory = shlex.quote(str(directory.absolute()))
         self._streams: dict[EventStream, None] = {}
         self._timer: IDelayedCall | None = None
         self._rates: dict[str, float | None] = {}
@@ -126,7 +127,8 @@ class ClusterEvents:
             self._timer = self._clock.callLater(_EVERY_SECONDS, self._report)
         stream = EventStream(self.watchers, request)
         past = [_event(asdict(moment)) for moment in self._timeline.moments]
-        stream.send(b"".join([_announce_rights(request), *past, _event(self._state())]))
+        rights = _announce_rights(request, self._secure_directory)
+        stream.send(b"".join([rights, *past, _event(self._state())]))
         self._streams[stream] = None
 
         def ended[T](result: T) -> T:
@@ -212,7 +214,7 @@ class ClusterEvents:
             "term": status.term,
             "keys": len(self._gateway.store),
             "hasEtcdKeys": any(self._gateway.store.records(KEYS, "")),
-            "secureDirectory": self._secure_directory,
+            "isSecure": self._secure_directory is not None,
             "index": status.last_applied,
             "isFresh": self._is_fresh(status),
             "tolerates": (

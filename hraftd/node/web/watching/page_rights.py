@@ -11,8 +11,12 @@ if TYPE_CHECKING:
     from hraftd.security.users import User
 
 
-def rights_event(user: User) -> dict[str, object]:
-    """Return the prefixes for hraftd's own API, and what etcd's API will show."""
+def rights_event(user: User, secure_directory: str | None) -> dict[str, object]:
+    """
+    Return the prefixes for hraftd's own API, and what etcd's API will show.
+
+    Only an administrator learns where the node keeps its security directory.
+    """
     own = user.rights.own_api
     return {
         "kind": "rights",
@@ -22,6 +26,7 @@ def rights_event(user: User) -> dict[str, object]:
         "deny": own.deny,
         "etcd": _etcd_ranges(user.rights),
         "leases": user.rights.covers_leases(is_write=False),
+        "secureDirectory": secure_directory if user.is_admin else None,
     }
 
 
