@@ -60,6 +60,8 @@ def test_real_names_values_and_leases_are_shown_to_root_and_to_a_role(
     search = page.get_by_label("Keys that begin with")
     search.fill("etcd/key/alice/é")
     lists(page, ["alice/é"])
+    search.fill(r"alice/\xff")
+    lists(page, [r"alice/\xff"])
     search.fill("bob/")
     says(page, "There are no such keys that you may read.", "#keys")
 
@@ -101,3 +103,18 @@ def test_pages_lead_through_both_kinds_of_key_and_around_a_denied_prefix(
     lists(page, [*readable[100:], "ü"])
     assert all("401" in said for said in page.complaints)
     page.complaints.clear()
+
+
+def test_open_key_shows_its_ttl_among_many_leases(new_page, processes):
+    node = processes.start("leases")
+    until(node.leads, "it leads")
+    for number in range(12):
+        lease = call(node, "lease/grant", {"TTL": 1800})["ID"]
+        call(node, "kv/put", {"key": f"{number:02}", "value": "v", "lease": lease})
+    page = new_page(f"http://{node.http}/")
+    page.get_by_role("button", name="11", exact=True).wait_for()
+    # Without listings, nothing else refreshes the open key.
+    page.route("**/key?*", lambda route: None)
+    press(page, "11")
+    says(page, "It expires in")
+    page.close()

@@ -105,6 +105,74 @@ def test_deleted_keys_come_back_once_even_if_the_response_is_lost(new_page, proc
             assert [it[2:] for it in lines if it[0] != "-"] == new
 
 
+def test_diff_shows_changes_late_in_a_long_line_or_far_apart(new_page, processes):
+    page = new_page(f"http://{start(processes, 'diffs').http}/")
+    long = "x" * 5000
+    old, new = page.evaluate(DIFF, [f"{long}old{long}", f"{long}new{long}"])
+    assert "xoldx" in old
+    assert "xnewx" in new
+    middle = "\n".join(map(str, range(1000)))
+    lines = page.evaluate(DIFF, [f"a\n{middle}\nb", f"c\n{middle}\nd"])
+    assert [it for it in lines if it[0] in "+-"] == ["- a", "+ c", "- b", "+ d"]
+    page.close()
+
+
+def test_open_undo_neither_shows_nor_restores_an_erased_value(new_page, processes):
+    node = start(processes, "erasing")
+    page = new_page(f"http://{node.http}/")
+    for is_refreshed in (True, False):
+        key = f"flags/{is_refreshed}"
+        node.set(**{"flags/secret": "leaked"})
+        node.set(**{key: "1", "flags/secret": "replaced"})
+        press(page, key)
+        press(page, "Undo …")
+        says(page, "leaked")
+        if not is_refreshed:
+            page.route("**/history?*", lambda route: route.abort())
+        assert node.ask("DELETE", "/history?key=flags/secret").status == 200
+        if is_refreshed:
+            says(page, "Cannot undo")
+            assert "leaked" not in page.inner_text("#editor")
+        else:
+            press(page, "Yes, undo it")
+            says(page, "Not undone: cannot undo")
+        assert node.get("flags/secret") == "replaced"
+        page.keyboard.press("Escape")
+    page.close()
+    page.complaints.clear()
+
+
+@pytest.mark.usefixtures("as_tls_admin")
+def test_user_is_led_only_to_histories_that_the_user_may_read(
+    new_page, processes, secure_directory
+):
+    rights = {"ann": ["read:flags/a/"], "bob": ["read:flags/", "deny:flags/secret/"]}
+    passwords = {it: add_user(secure_directory, it, rights[it]) for it in rights}
+    node = start(processes, "partial", "--secure", str(secure_directory))
+    node.set(**{"flags/a/1": "1"})
+    page = new_page(f"https://{node.http}/", ignore_https_errors=True)
+    search = page.get_by_label("Keys that begin with")
+    sign_in(page, "ann", passwords["ann"])
+    says(page, "A history is kept for flags/a/. Search", "#kept")
+    search.fill("flags/a/")
+    page.get_by_text("History of flags/a/").click()
+    says(page, "admin created flags/a/1", "#keys")
+
+    press(page, "Sign out")
+    sign_in(page, "bob", passwords["bob"])
+    search.fill("flags/")
+    says(page, "Open a key under flags/ to see its history.", "#kept")
+    assert page.locator("#prefix-history").is_hidden()
+    press(page, "flags/a/1")
+    says(page, "admin created flags/a/1")
+
+    press(page, "Close", "Sign out")
+    sign_in(page, "admin", (secure_directory / "admin.password").read_text().strip())
+    says(page, f"--secure {secure_directory}", "#second")
+    page.close()
+    page.complaints[:] = [it for it in page.complaints if "status of 401" not in it]
+
+
 DIFF = """async (values) => {
     const { diff } = await import("./page/diff.js");
     return [...diff(...values).children].map((line) => line.textContent);

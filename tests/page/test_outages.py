@@ -11,7 +11,7 @@ from tests.tools.ports import free_port
 from tests.tools.processes import Program, until
 from tests.tools.proxies import command_line, configuration, program_at
 
-from .editing import is_saved, press, rows, save, says, sign_in
+from .editing import WRITES, is_saved, press, rows, save, says, sign_in
 
 __all__ = ["as_tls_admin", "secure_directory"]
 
@@ -158,3 +158,22 @@ def test_listing_is_never_older_than_a_save(new_page, processes):
         press(page, "k")
     page.unroute_all(behavior="ignoreErrors")
     page.close()
+
+
+def test_change_stays_in_doubt_after_the_cluster_has_forgotten_it(new_page, processes):
+    node = processes.start("node0")
+    until(node.leads, "it leads")
+    node.set(k="old")
+    page = new_page(f"http://{node.http}/")
+    press(page, "k")
+    page.route(WRITES, lambda route: (route.fetch(), route.abort()), times=1)
+    save(page, "new")
+    says(page, "Perhaps saved")
+    refusal = {"error": "too old", "code": "attempt_too_old", "index": 1}
+    page.route(WRITES, lambda route: route.fulfill(status=409, json=refusal), times=1)
+    save(page)
+    says(page, "Perhaps saved: too old")
+    save(page)
+    is_saved(page)
+    page.close()
+    page.complaints.clear()

@@ -1,7 +1,7 @@
 /** The lasting history of a key or a prefix: who changed what and when, and undoing a write. */
 import { diff } from "./diff.js";
 import { h, say } from "./dom.js";
-import { failure, number, time, visible } from "./words.js";
+import { failure, isInDoubt, number, time, visible } from "./words.js";
 
 /** How many of the newest changes are shown, and how many of an undo's keys. */
 const MAX_SHOWN = 50;
@@ -9,6 +9,8 @@ const MAX_SHOWN = 50;
 /** The second click of a double click would reach a button that the user has not seen yet. */
 const button = (label, action) =>
   h("button", { type: "button", onclick: ({ detail }) => detail > 1 || action() }, label);
+
+const asSentence = ({ message }) => `${message[0].toUpperCase()}${message.slice(1)}.`;
 
 function verb({ old_value: before, value, temporary }) {
   if (value === null) return "deleted";
@@ -28,6 +30,8 @@ export class Changes {
   scope = null;
   /** The element of each change. */
   items = new Map();
+  /** The latest undo that was asked for: its `write`, its elements, and the transaction that is `inDoubt`, if any. */
+  undoing = null;
 
   /** `report` receives the outcome of an undo that has succeeded or is no longer shown, and the keys as written. */
   constructor(container, store, report) {
@@ -43,7 +47,9 @@ export class Changes {
     if (!scope) return;
     try {
       const history = await this.read(scope);
-      if (turn === this.lastTurn) this.draw(history);
+      if (turn !== this.lastTurn) return;
+      this.draw(history);
+      await this.reviewUndo();
     } catch (error) {
       if (turn !== this.lastTurn) return;
       // Changes outlast an outage, but not a refusal.
@@ -94,41 +100,66 @@ export class Changes {
 
   /** Show below a change what undoing its write would do, which may concern further keys. */
   async askToUndo(write, item) {
-    this.list.querySelector(".undoing")?.remove();
-    const undoing = item.appendChild(h("div", { class: "undoing", role: "alert" }));
+    this.undoing?.box.remove();
+    const box = item.appendChild(h("div", { class: "undoing", role: "alert" }));
+    const undoing = (this.undoing = { write, box, outcome: h("p"), effects: [] });
     try {
-      const { changes, transaction } = await this.store.read("undo", { write, level: "linearizable" });
-      const effects = changes.slice(0, MAX_SHOWN).flatMap(({ key, old_value: before, value }) =>
+      const { changes } = await this.plan(write);
+      undoing.effects = changes.slice(0, MAX_SHOWN).flatMap(({ key, old_value: before, value }) =>
         [h("p", {}, `${before === null ? "Delete" : "Restore"} ${visible(key)}:`), diff(value, before)]);
       const keys = changes.length === 1 ? "one key" : `${number(changes.length)} keys`;
-      const question = h("p", {}, `Undo write ${write} on all nodes? This changes ${keys}.`);
+      say(undoing.outcome, `Undo write ${write} on all nodes? This changes ${keys}.`);
       const cancel = button("Cancel", () => {
-        undoing.remove();
+        box.remove();
         item.querySelector("button").focus();
       });
-      const confirm = button("Yes, undo it", () => this.undo(write, transaction, question));
-      undoing.replaceChildren(...effects, question, h("div", {}, cancel, confirm));
+      const confirm = button("Yes, undo it", () => this.undo(undoing));
+      box.replaceChildren(...undoing.effects, undoing.outcome, h("div", {}, cancel, confirm));
       cancel.focus();
     } catch (error) {
-      say(undoing, `${error.message[0].toUpperCase()}${error.message.slice(1)}.`);
+      say(box, asSentence(error));
     }
   }
 
-  /** Send an undo's transaction. After a failure its question stays, so that the same attempt can be repeated. */
-  async undo(write, transaction, outcome) {
+  plan(write) {
+    return this.store.read("undo", { write, level: "linearizable" });
+  }
+
+  /** Withdraw an open question that the node would now refuse, since it may show a value that has been erased. */
+  async reviewUndo() {
+    const { undoing } = this;
+    if (!undoing?.effects.some((effect) => effect.isConnected)) return;
+    const error = await this.plan(undoing.write).then(() => null, (refusal) => refusal);
+    if (!(error?.status < 500)) return;
+    // The undo itself may be the reason, and its outcome has yet to be shown.
+    if (this.isSending || undoing.inDoubt) for (const effect of undoing.effects) effect.remove();
+    else say(undoing.box, asSentence(error));
+  }
+
+  /**
+   * Carry out an undo. After a failure its question stays, so that an attempt in doubt can be repeated.
+   *
+   * Any other attempt is planned afresh, because a transaction's conditions cannot notice an erasure.
+   */
+  async undo(undoing) {
+    const { write, box, outcome } = undoing;
     if (this.isSending) return;
     this.isSending = true;
     say(outcome, "Undoing …");
+    let transaction = undoing.inDoubt;
     try {
-      const { ran, index, isRetry } = await this.store.transact(transaction);
+      transaction ??= (await this.plan(write)).transaction;
+      const { ran, index, isRetry, rivals } = await this.store.transact(transaction);
+      undoing.inDoubt = null;
       if (ran === "then") {
-        outcome.parentElement.remove();
+        box.remove();
         const written = transaction.then.map((it) => ({ key: it.set ?? it.delete, value: it.value ?? null, index }));
         return void this.report(`Write ${write}: undone.`, isRetry ? [] : written);
       }
-      say(outcome, "Not undone: one of its keys has just changed.");
+      say(outcome, `${rivals.length ? "Perhaps" : "Not"} undone: one of its keys has just changed.`);
     } catch (error) {
-      say(outcome, failure(error, "undone"));
+      if (isInDoubt(error)) undoing.inDoubt = transaction;
+      say(outcome, transaction ? failure(error, "undone") : `Not undone: ${error.message}.`);
     } finally {
       this.isSending = false;
     }

@@ -3,11 +3,13 @@ import { h } from "./dom.js";
 import { number } from "./words.js";
 
 /** Above this product of their lengths, two runs of lines are not searched for lines in common. */
-const MAX_COMPARISONS = 250_000;
+const MAX_COMPARISONS = 4_000_000;
 /** How many unchanged lines surround a change, and how many lines and characters of each line are shown. */
 const CONTEXT = 2;
 const MAX_LINES = 200;
 const MAX_WIDTH = 2000;
+/** How many unchanged characters precede the first difference in a line that is too long. */
+const LEAD = 40;
 const TAGS = { "-": "del", "+": "ins" };
 
 const linesOf = (value) => value?.replaceAll("\r", "␍").split("\n") ?? [];
@@ -45,6 +47,27 @@ function compare(before, after) {
   return [...unchanged(0, head), ...align(middle(before), middle(after)), ...unchanged(before.length - tail)];
 }
 
+/** Return the line that replaces a changed line or is replaced by it, if there is one. */
+function counterpart(lines, place) {
+  let [start, end] = [place, place];
+  while (TAGS[lines[start - 1]?.sign]) start -= 1;
+  while (TAGS[lines[end]?.sign]) end += 1;
+  const sides = Object.groupBy(lines.slice(start, end), ({ sign }) => (sign === lines[place].sign ? "own" : "other"));
+  return sides.other?.[sides.own.indexOf(lines[place])];
+}
+
+/** Return the text of a line, or the part of a long line that begins just before its first difference. */
+function excerpt(lines, place) {
+  const { sign, text } = lines[place];
+  if (text.length <= MAX_WIDTH) return text;
+  const other = (TAGS[sign] && counterpart(lines, place)?.text) || "";
+  let same = 0;
+  while (same < other.length && text[same] === other[same]) same += 1;
+  const start = Math.max(0, same - LEAD);
+  const end = start + MAX_WIDTH;
+  return `${start ? "… " : ""}${text.slice(start, end)}${end < text.length ? " …" : ""}`;
+}
+
 /** Return an element with the changed lines and their context. A missing value is null. */
 export function diff(before, after) {
   const lines = compare(linesOf(before), linesOf(after));
@@ -54,8 +77,8 @@ export function diff(before, after) {
     if (isNear(place)) return line;
     return place === 0 || isNear(place - 1) ? { sign: "…", text: "" } : [];
   });
-  const elements = shown.slice(0, MAX_LINES).map(({ sign, text }) =>
-    h(TAGS[sign] ?? "span", {}, `${sign} ${text.slice(0, MAX_WIDTH)}${text.length > MAX_WIDTH ? " …" : ""}`));
+  const elements = shown.slice(0, MAX_LINES).map(({ sign }, place) =>
+    h(TAGS[sign] ?? "span", {}, `${sign} ${excerpt(shown, place)}`));
   const rest = shown.length > MAX_LINES && h("span", {}, `… and ${number(shown.length - MAX_LINES)} more lines`);
   return h("pre", { class: "diff" }, elements, rest);
 }

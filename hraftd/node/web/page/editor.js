@@ -111,11 +111,13 @@ export class Editor {
     form.key.value = pair.key;
     form.value.value = this.edit.draft.text;
     // Only a new key's name is ever taken from the field, which cannot hold a line break.
-    if (this.edit.isNew) this.edit.key = form.key.value;
+    if (this.edit.isNew) this.edit.key = form.key.value.toWellFormed();
     this.draw();
     this.dialog.showModal();
     (this.edit.isNew ? form.key : form.value).focus();
     form.value.scrollTop = 0;
+    // A listing asks for the TTLs of only a few leases.
+    if (pair.lease) this.edit.refreshDeadline().then(() => this.draw());
     this.showHistory();
   }
 

@@ -4,6 +4,7 @@
  * Bytes are strings with one character per byte, as in the stored names; see layout.py.
  */
 import { request } from "./http.js";
+import { FIRST_BYTE } from "./words.js";
 
 /** Matches the names of the records in which etcd's data is stored, up to the end of their folder. */
 export const RECORD = /^etcd\/(key\/|leased?\/|(paused|created|compacted|members)$)/;
@@ -16,14 +17,19 @@ const MAX_BYTES = 10_000_000;
 /** For how many leases a listing asks how long they have left. Each takes a request. */
 const MAX_LEASES = 10;
 
-const bytesOf = (text) => Array.from(new TextEncoder().encode(text), (byte) => String.fromCharCode(byte)).join("");
+/** Reverse `textOf`. */
+function bytesOf(text) {
+  const encode = (character) =>
+    (character.isWellFormed() ? new TextEncoder().encode(character) : [character.charCodeAt(0) - FIRST_BYTE]);
+  return Array.from(text, (character) => String.fromCharCode(...encode(character))).join("");
+}
 
 /** Decode UTF-8. In anything else, bytes beyond ASCII become lone surrogates, which `visible` spells as bytes. */
 function textOf(bytes) {
   try {
     return decodeURIComponent(escape(bytes));
   } catch {
-    return bytes.replace(/[\x80-\xff]/g, (byte) => String.fromCharCode(0xdc00 + byte.charCodeAt(0)));
+    return bytes.replace(/[\x80-\xff]/g, (byte) => String.fromCharCode(FIRST_BYTE + byte.charCodeAt(0)));
   }
 }
 

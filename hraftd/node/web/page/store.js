@@ -56,6 +56,12 @@ export class Store {
     return this.kept.some((prefix) => name.startsWith(prefix));
   }
 
+  /** Return whether there is a history of a whole prefix that the user may read. */
+  hasHistory(prefix) {
+    const { node } = this;
+    return this.isKept(prefix) && node.may("read", prefix) && !node.rights.deny.some((it) => it.startsWith(prefix));
+  }
+
   /** Read a listed key again; undefined if it is gone. */
   async get({ kind, key, name }) {
     const pair = kind === "etcd" ? await this.etcd.get(name) : (await this.listOwn(key, 1)).keys[0];
@@ -67,7 +73,8 @@ export class Store {
     const { node, etcd } = this;
     const mayListOwn = [prefix, ...node.rights.read].some((it) => it.startsWith(prefix) && node.may("read", it));
     const ranges = etcd.ranges(prefix, after?.name);
-    const hasOwn = mayListOwn && after?.kind !== "etcd";
+    // Only the names of etcd's keys can hold bytes that are not text.
+    const hasOwn = mayListOwn && prefix.isWellFormed() && after?.kind !== "etcd";
     const own = hasOwn ? await this.listOwn(prefix, limit, after?.key) : { keys: [] };
     const rest = await etcd.list(own.more ? [] : ranges, limit - own.keys.length);
     const keys = [...own.keys, ...rest.keys].map(withDeadline);
@@ -99,7 +106,7 @@ export class Store {
    */
   async transact(body) {
     const related = this.doubts.filter((doubt) => isSame(doubt.body.if, body.if));
-    const retry = related.find((doubt) => isSame(doubt.body, body));
+    const retry = related.find((doubt) => isSame(doubt.body, body) && !doubt.isForgotten);
     const attempt = retry ?? { body, id: crypto.getRandomValues(new Uint32Array(4)).join("-"), since: this.index };
     const facts = { isRetry: Boolean(retry), rivals: related.filter((it) => it !== retry).map((it) => it.body) };
     try {
@@ -110,8 +117,8 @@ export class Store {
       return { ...response, ...facts };
     } catch (error) {
       if (isInDoubt(error) && !retry) this.doubts.push(attempt);
-      // No later retry could learn any more.
-      if (error.answer?.code === "attempt_too_old") this.doubts = this.doubts.filter((doubt) => doubt !== retry);
+      // No later retry could learn any more, but the attempt stays in doubt, as a rival of the next.
+      if (error.answer?.code === "attempt_too_old") attempt.isForgotten = true;
       throw Object.assign(error, facts);
     }
   }
