@@ -65,9 +65,19 @@ def test_real_names_values_and_leases_are_shown_to_root_and_to_a_role(
     search.fill("bob/")
     says(page, "There are no such keys that you may read.", "#keys")
 
+    search.fill("")
+    etcd = ["alice/é", r"alice/\xff", "bob/1", "single", "single2"]
+    login = {"name": "root", "password": "root"}
+    token = node.ask("POST", "/v3/auth/authenticate", login).content["token"]
+    disable = f"http://{node.http}/v3/auth/disable"
+    assert page.request.post(disable, data={}, headers={"Authorization": token}).ok
+    lists(page, ["alice/é", "etcd/mine", *etcd])
+    assert page.inner_text("#user") == ""
+    assert node.ask("POST", "/v3/auth/enable", {}).status == 200
+    lists(page, ["alice/é", r"alice/\xff", "single"])
+
     press(page, "Sign out")
     sign_in(page, "root", "root")
-    etcd = ["alice/é", r"alice/\xff", "bob/1", "single", "single2"]
     lists(page, ["alice/é", "etcd/mine", *etcd])
     press(page, "New key")
     page.get_by_label("Key", exact=True).fill("etcd/key/bob/2")

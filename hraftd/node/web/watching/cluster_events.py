@@ -90,6 +90,7 @@ class ClusterEvents:
 
     def __init__(self, context: SiteContext) -> None:
         """Start with no event streams."""
+        self._context = context
         self._gateway = context.gateway
         self._server = context.server
         self._clock = context.clock
@@ -204,6 +205,7 @@ class ClusterEvents:
         ours = status.cluster_id
         problems = [other.instead_of(ours) for other in status.other_clusters]
         others = [self._server.advise(problem) for problem in problems]
+        is_secure = self._secure_directory is not None
         return {
             "kind": "status",
             "at": self._timeline.now(),
@@ -214,7 +216,8 @@ class ClusterEvents:
             "term": status.term,
             "keys": len(self._gateway.store),
             "hasEtcdKeys": any(self._gateway.store.records(KEYS, "")),
-            "isSecure": self._secure_directory is not None,
+            "isSecure": is_secure,
+            "hasUsers": is_secure or self._context.requires_users,
             "index": status.last_applied,
             "isFresh": self._is_fresh(status),
             "tolerates": (
