@@ -109,7 +109,7 @@ def test_write_request_has_the_expected_content_length_keys_and_values(
 @pytest.mark.parametrize(
     ("kind", "words"),
     [
-        (Kind.LOCAL_READ, ""),
+        (Kind.LOCAL_READ, "?level=local"),
         (Kind.LINEARIZABLE_READ, "?level=linearizable"),
     ],
 )

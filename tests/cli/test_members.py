@@ -488,7 +488,8 @@ def test_status_never_advises_to_continue_from_a_stranger(stranger: str) -> None
         ("transfer", OutcomeUnknown("timed out"), 1, False),
         ("transfer", OutcomeUnknown("timed out"), 3, False),
         ("transfer", OutcomeUnknown("a reason", code="no_leader"), 2, False),
-        ("transfer", Unavailable("timed out"), 2, False),
+        ("transfer", Unavailable("timed out"), 2, True),
+        ("transfer", Unavailable("connection refused"), 2, False),
         ("set a b", OutcomeUnknown("timed out"), 2, True),
     ],
 )
