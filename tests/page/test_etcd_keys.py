@@ -123,8 +123,10 @@ def test_open_key_shows_its_ttl_among_many_leases(new_page, processes):
         call(node, "kv/put", {"key": f"{number:02}", "value": "v", "lease": lease})
     page = new_page(f"http://{node.http}/")
     page.get_by_role("button", name="11", exact=True).wait_for()
-    # Without listings, nothing else refreshes the open key.
-    page.route("**/key?*", lambda route: None)
+    # Each listing refreshes the open key too. Without timers, this is the last one.
+    with page.expect_request("**/key?*"):
+        page.evaluate("() => { window.setTimeout = () => 0; }")
+        node.set(other="1")
     press(page, "11")
     says(page, "It expires in")
     page.close()
