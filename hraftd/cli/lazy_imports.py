@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import sys
 import types
+from contextlib import suppress
 
 from hraftd.cli.commands import COMMANDS
 
@@ -57,4 +58,7 @@ def import_the_rest() -> None:
         if name.startswith(("hraftd.", "twisted.")) and not is_always_lazy:
             for attribute, value in [*vars(module).items()]:
                 if type(value) is types.LazyImportType:
-                    getattr(module, attribute)
+                    # Twisted has modules for optional libraries, and would have caught
+                    # this error where it imports them.
+                    with suppress(ImportError):
+                        getattr(module, attribute)
