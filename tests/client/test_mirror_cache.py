@@ -394,6 +394,20 @@ def test_cache_does_not_hide_a_denial_of_access(path, addresses, refusal):
     assert start_in_outage(path, addresses=(C,)) == {"k": "staging"}
 
 
+def test_cluster_that_awaits_its_restore_cannot_delete_the_cache(path):
+    def rebuilt(request):
+        if request.headers["hraftd-if-cluster"] == "*":
+            return WRONG_PASSWORD
+        return FakeResponse(409, {"error": "another", "code": "wrong_cluster"})
+
+    save(path, "saved", A, cluster="lost")
+    world = World(A)
+    world[A].otherwise = rebuilt
+    mirror = world.result_of(world.client.mirror("k", cache=path).start(), 5)
+    world.pass_time(25, step=0.25)
+    assert (mirror, path.exists()) == ({"k": "saved"}, True)
+
+
 def test_denial_by_one_node_of_three_leaves_the_cache_alone(path):
     world = World(A, B, C)
     world[A].otherwise = WRONG_PASSWORD

@@ -114,7 +114,7 @@ class Settings:
         if cache is not None and (keys := cache.load()) is not None:
             self.cached = State(keys, cache.source_cluster)
         try:
-            await self._mirrors.probe(_PROBE_SECONDS if self.cached else None)
+            await self._probe()
             await self._mirrors.load()
             # A mirror that is behind catches up only while it is followed.
             self._mirrors.follow(on_lost, has_cache=cache is not None)
@@ -126,13 +126,26 @@ class Settings:
                 cache.log_outage(error)
             if self.cached is None or self._options.signals.ending is not None:
                 raise
-        if self.cached.cluster is not None:
-            # The program now runs on that cluster's keys, as if it had read them.
-            session.endpoints.pin.assume(self.cached.cluster)
+        # The program now runs on that cluster's keys, as if it had read them.
+        session.endpoints.pin.assume(self.cached.cluster)
         self._mirrors.follow(on_lost, has_cache=True)
         if self._mirrors.is_loaded:
             self.changes.record()
         return self.cached
+
+    async def _probe(self) -> None:
+        """Raise unless the cluster answers, and soon if there are cached keys."""
+        if self.cached is None:
+            await self._mirrors.probe(None)
+            return
+        try:
+            await self._mirrors.probe(_PROBE_SECONDS)
+        except HraftdError as error:
+            pin = self._client._session.endpoints.pin
+            if not (_is_denial(error) and pin.assume(self.cached.cluster)):
+                raise
+            # Ask the cache's own cluster: a rebuilt one lacks its users at first.
+            await self._mirrors.probe(_PROBE_SECONDS)
 
     def _record_news(self, has_changed: bool) -> None:
         if self._accepted is not None:

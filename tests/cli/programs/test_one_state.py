@@ -9,7 +9,8 @@ from twisted.internet.defer import Deferred, fail
 
 from hraftd.cli.exit_codes import NOT_RUN
 from hraftd.cli.programs.settings_cache import SettingsFile
-from hraftd.client import Client, Unavailable, watching
+from hraftd.client import Client, NotAuthenticated, Unavailable, watching
+from hraftd.client.failover.cluster_pin import ANY
 from hraftd.client.mirroring.files import CacheFiles
 from hraftd.client.mirrors import Mirror
 from hraftd.client.streams.event_stream import StreamRequest
@@ -163,6 +164,26 @@ def test_only_a_cache_or_an_empty_file_is_replaced():
         settings_file("db/").save({"db/host": "1"}, "c", 1)
         [(_, _, keys)] = settings_file("db/").usable({}, {})
         assert keys == {"db/host": "1"}
+
+
+@pytest.mark.parametrize("is_own_cluster", [False, True])
+def test_only_its_own_cluster_can_deny_access_to_a_cache(
+    world, monkeypatch, is_own_cluster
+):
+    def deny(client, *_, **__):
+        if is_own_cluster or client._session.endpoints.pin.cluster == ANY:
+            return fail(NotAuthenticated("wrong", 401, code="not_authenticated"))
+        return fail(Unavailable("another cluster", code="wrong_cluster"))
+
+    world.type("set db/host 1", "set login/password 1")
+    variables(world, BOTH)
+    monkeypatch.setattr(Client, "list", deny)
+    world.begin(BOTH)
+    world.settle(3)
+    assert len(world.programs) == (1 if is_own_cluster else 2)
+    if is_own_cluster:
+        assert world.shell.ended(world.running.pop()).status == NOT_RUN
+    assert CACHE.exists() != is_own_cluster
 
 
 def test_cache_belongs_to_its_addresses_and_credentials():
