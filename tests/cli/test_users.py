@@ -3,6 +3,7 @@
 import io
 import json
 import shutil
+from pathlib import Path
 
 import pytest
 
@@ -102,7 +103,6 @@ def test_operator_manages_roles_and_passwords_with_their_own_credentials(
     monkeypatch.setenv("HRAFTD_USER", site.old)
     assert "requires the right admin" in run("user --cluster me admin").err
     monkeypatch.setenv("HRAFTD_USER", succeed("user --cluster ops admin --secure dir"))
-    assert site.file.read_text() != MARKER
     assert "unknown role dev" in run("user --cluster dev1 role:dev").err
     succeed("role dev read:prod/ deny:prod/secrets/")
     first = succeed("user --cluster dev1 role:dev write:a%b/")
@@ -118,9 +118,22 @@ def test_operator_manages_roles_and_passwords_with_their_own_credentials(
     succeed("user --cluster --set-rights dev1 read")
     succeed("role --remove dev")
     assert succeed("role --list") == ""
-    # The unmarked copy is still the adopted text, so the next change marks it.
-    succeed("user dir --remove dev1")
-    assert site.file.read_text() == MARKER
+
+
+@pytest.mark.parametrize("line", ["user --cluster new", "role dev read"])
+def test_script_fails_without_a_node_after_any_change_with_its_directory(site, line):
+    succeed("user --cluster --list --secure dir")
+    assert site.file.read_text() != MARKER
+    succeed(f"{line} --secure dir")
+    ran = run(f"user dir late --endpoint 127.0.0.1:{free_port()}")
+    assert (ran.status, ran.out) == (UNAVAILABLE, "")
+
+
+def test_unmarked_copy_is_marked_by_its_next_change(site):
+    shutil.copytree("dir", "second")
+    succeed("user dir app")
+    succeed("user second --remove app")
+    assert Path("second/users").read_text() == MARKER
 
 
 @pytest.mark.parametrize(
@@ -133,7 +146,7 @@ def test_incomplete_command_line_is_refused(site, line):
 def test_file_that_the_nodes_do_not_have_is_not_adopted(site):
     add_user(site.file.parent, "uncopied", [])
     ran = run("user dir --remove old --timeout 200ms")
-    assert (ran.status, "copy it to every node" in ran.err) == (FAILED, True)
+    assert (ran.status, "copy the right one" in ran.err) == (FAILED, True)
     assert "old " in site.file.read_text()
     succeed("user --cluster --secure dir new")
     assert "differs from the file that the cluster" in run("user dir other").err
@@ -186,3 +199,16 @@ def test_conflict_is_resolved_without_repeating_or_losing_a_change(
     assert site.knows(succeed("user dir app"))
     names = [line.split()[0] for line in succeed("user dir --list").splitlines()]
     assert names == (["old", "app"] if is_own else ["old", "rival", "app"])
+
+
+def test_removal_is_repeated_after_a_rival_has_changed_the_same_user(site, monkeypatch):
+    put = places._Cluster._put
+
+    def put_after_another(cluster, version, text):
+        monkeypatch.setattr(places._Cluster, "_put", put)
+        succeed("user dir --set-rights old write")
+        put(cluster, version, text)
+
+    monkeypatch.setattr(places._Cluster, "_put", put_after_another)
+    succeed("user dir --remove old")
+    assert not site.knows(site.old)

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import time
 from contextlib import contextmanager, suppress
+from pathlib import Path
 from typing import TYPE_CHECKING, Protocol
 
 import msgspec
@@ -27,7 +28,7 @@ from hraftd.client.messages.validation import in_json
 from hraftd.client.responses import read
 from hraftd.node.status import NodeStatus, is_status
 from hraftd.security.access import for_loaded_files
-from hraftd.security.adoption import digest_of, is_marker
+from hraftd.security.adoption import changed_names, digest_of, is_marker
 from hraftd.security.directory import editing_users, mark_users, read_directory
 from hraftd.security.edits import UserLines
 from hraftd.security.errors import SecurityError
@@ -37,7 +38,6 @@ from hraftd.server.identity.other_clusters import find_other_clusters
 if TYPE_CHECKING:
     from argparse import Namespace
     from collections.abc import Callable, Iterator, Sequence
-    from pathlib import Path
 
     from hraftd.cli.output import Screen
 
@@ -178,21 +178,29 @@ class _Cluster:
                 return stored
             if is_last or is_marker(own):
                 path = self._options.dir / "users"
-                advice = "" if is_marker(own) else "copy it to every node, or "
+                # The own file may be the outdated one, and would revive users.
+                compare = "compare them and copy the right one to every node, or "
+                advice = "" if is_marker(own) else compare
                 raise CommandError(
                     FAILED,
-                    f"the nodes read a users file that differs from {path}, so nothing "
+                    f"a node reads a users file that differs from {path}, so nothing "
                     f"was changed; {advice}use --cluster in place of the directory to "
                     "change the users that the nodes have",
                 )
             time.sleep(_POLL_SECONDS)
 
     def _mark(self, stored: _Stored) -> None:
-        """Replace the directory's file, unless that would hide an edit of it."""
+        """Replace the file of any directory in use, unless that would hide an edit."""
+        if self._options.secure is None:
+            return
+        directory = Path(self._options.secure).expanduser()
         own = self._own_text
+        if own is None:
+            with suppress(SecurityError):
+                own = read_directory(directory).text("users") or None
         if own is None or is_marker(own):
             return
-        path = self._options.dir / "users"
+        path = directory / "users"
         if own and digest_of(own) != stored.file and own != stored.text:
             self._screen.error(
                 f"warning: {path} differs from the file that the cluster has taken its "
@@ -202,15 +210,15 @@ class _Cluster:
             return
         # In a read-only directory, the file stays as the nodes expect it.
         with suppress(SecurityError):
-            mark_users(self._options.dir, own)
+            mark_users(directory, own)
             if self._screen.err.isatty():
                 self._screen.error("The cluster keeps its users now; copy no file")
 
 
 def _has_change(text: str, before: str, after: str) -> bool:
-    """Return whether a text has all lines that an edit adds, and none that it drops."""
-    lines, old, new = (set(each.splitlines()) for each in (text, before, after))
-    return new - old <= lines and lines.isdisjoint(old - new)
+    """Return whether a text has the edited users and roles as the edit left them."""
+    pairs = zip(changed_names(before, after), changed_names(after, text), strict=True)
+    return all({*edited}.isdisjoint(differing) for edited, differing in pairs)
 
 
 @contextmanager
