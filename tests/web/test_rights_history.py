@@ -235,6 +235,35 @@ def test_watch_of_etcd_starts_at_the_revision_that_a_new_user_has_read():
         assert b64("later") in sent
 
 
+def test_watch_of_etcd_names_no_key_that_was_deleted_at_an_earlier_revision():
+    etcd = Etcd()
+    etcd.nodes.directory.change(u="")
+    deletions = []
+    for name in "k1", "k2":
+        etcd.call("admin", "POST /v3/kv/put", **kv(name, "v"))
+        sent = etcd.call("admin", "POST /v3/kv/deleterange", key=b64(name))
+        deletions.append(
+            json.loads(sent.partition("\r\n\r\n")[2])["header"]["revision"]
+        )
+    etcd.nodes.directory.change(u="read")
+    earlier, latest = (
+        etcd.call(
+            "u",
+            "POST /v3/watch",
+            create_request={
+                "key": b64("k"),
+                "range_end": b64("l"),
+                "start_revision": it,
+            },
+        )
+        for it in deletions
+    )
+    assert b64("k1") not in earlier
+    assert "compact_revision" in earlier
+    # A client may start at the revision that it has just read.
+    assert "compact_revision" not in latest
+
+
 @pytest.mark.parametrize(
     ("line", "body"),
     [

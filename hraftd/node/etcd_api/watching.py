@@ -313,8 +313,11 @@ class EtcdWatcher(Watcher):
         Raise ``Forgotten`` unless the user may see a change from before their right.
 
         Clients start at a revision that they have read, whose values may be that old.
+        A deletion reveals a name, so it is current only at the latest revision.
         """
-        is_current = self._backend.store.record(name) == record
+        is_current = self._backend.store.record(name) == record and (
+            record is not None or index >= self._created_at
+        )
         if index != self._start or not (self._is_start_readable or is_current):
             raise Forgotten
 
