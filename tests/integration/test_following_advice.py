@@ -255,7 +255,7 @@ def test_advice_about_a_missing_security_directory(
     run(*shlex.split(words))
     start_until_logged(node, "leads term")
     setting = "set", "--endpoints", node.http, "a", "1"
-    assert "use --secure DIR if you have" in real.run(*setting).stderr
+    assert "use --secure DIR instead" in real.run(*setting).stderr
     outdated = shutil.copytree(directory, tmp_path / "outdated")
     (outdated / "admin.password").write_text("the-password-of-last-year\n")
     refused = real.run(*setting, "--secure", str(outdated))
@@ -266,7 +266,7 @@ def test_advice_about_a_missing_security_directory(
     ca = directory / "ca.pem"
     login = environment({"HRAFTD_CA": str(ca), "HRAFTD_USER": "app:forgotten"})
     refused = real.run_line(real.command(*setting), env=login)
-    assert "run hraftd user on the cluster's security directory" in refused.stderr
+    assert "administrator can give you a new password" in refused.stderr
     # The advice to a client that uses a host name which the certificate lacks.
     with pytest.raises(ssl.SSLCertVerificationError):
         shown(node, "db0", ca.read_bytes())
