@@ -40,11 +40,16 @@ def digest_of(text: str) -> str:
 
 def suspended_names(adopted: Users, in_file: Users, current: Users) -> frozenset[str]:
     """Return whom a file has removed or changed, unless the cluster did the same."""
+    # By name, since the cluster may have given a user other passwords in the meantime.
+    return _changed(adopted, in_file) & _changed(current, in_file)
+
+
+def _changed(users: Users, other: Users) -> frozenset[str]:
+    """Return who has a credential that the other users lack, or give other rights."""
     return frozenset(
         user.name
-        for user in _all(adopted)
-        if in_file.with_credential(user.credential)
-        not in (user, current.with_credential(user.credential))
+        for user in _all(users)
+        if other.with_credential(user.credential) != user
     )
 
 

@@ -741,7 +741,7 @@ WHOLE_MUTANTS = (
     _bug(
         "a node that lags denies a new user",
         "node.web.access.second_check",
-        "refusal.status in (401, 403)",
+        "refusal.status in (401, 403, 429)",
         "False",
         only="secure users",
     ),

@@ -5,6 +5,7 @@ import shutil
 
 import pytest
 
+from hraftd.node.web.access.login_throttle import FIRST
 from hraftd.security.adoption import MARKER
 from hraftd.security.credentials import POLL_SECONDS
 from hraftd.security.edits import UserLines
@@ -330,6 +331,53 @@ def test_new_user_is_not_denied_by_a_lagging_node(cluster, is_login):
     cluster.until(lambda: wire.is_answered)
     assert wire.status == 503
     assert cluster.status_for(NOBODY, "c", "GET /key") == 401
+
+
+def test_new_user_with_many_requests_is_not_throttled_by_a_lagging_node(cluster):
+    cluster.remove("bob")
+    cluster.block(cluster.links("c"))
+    new = cluster.add("new", "read")
+    wires = [cluster.begin_as(new, "c", "GET /key") for _ in range(FIRST + 2)]
+    login = etcd("auth/authenticate", name="new", password=new.user[len("new:") :])
+    wires.append(cluster.begin_as(NOBODY, "c", *login[:2]))
+    cluster.wait(0.05)
+    cluster.unblock(cluster.links("c"))
+    cluster.until(lambda: all(it.is_answered for it in wires))
+    assert {it.status for it in wires} == {200}
+    assert cluster.status_for(cluster.bob, "c", "GET /key") == 429
+
+
+@pytest.mark.parametrize(
+    "sent",
+    [
+        ("POST /txn?forward", {"then": [{"set": "k", "value": "1"}]}),
+        ("POST /key?forward", {"k": "1"}),
+        etcd("kv/put", key="k", value="1")[:2],
+        etcd("kv/range", key="k")[:2],
+    ],
+    ids=lambda sent: sent[0],
+)
+def test_lagging_node_does_not_deny_a_new_right_to_the_keys_in_a_body(cluster, sent):
+    user = cluster.add("new", "write:other/")
+    cluster.wait(0.2)
+    assert cluster.status_for(user, "c", *sent) == 403
+    cluster.block(cluster.links("c"))
+    cluster.change(lambda it: it.change_rights("new", ["write"]))
+    wire = cluster.begin_as(user, "c", *sent)
+    cluster.wait(0.05)
+    cluster.unblock(cluster.links("c"))
+    cluster.until(lambda: wire.is_answered)
+    # A read that has waited is cut off when its user changes, and clients repeat it.
+    assert wire.status in ((200, None) if "/v3/" in sent[0] else (200,))
+
+
+def test_file_takes_a_user_away_whose_password_the_cluster_has_replaced(cluster):
+    ann = with_password("ann", cluster.change(lambda it: it.rotate("ann")))
+    bob = with_password("bob", cluster.change(lambda it: it.rotate("bob")))
+    cluster.change(lambda it: it.remove_user("ann", but_newest=True))
+    remove_user(cluster.directory_of("c"), "ann")
+    cluster.poll_files()
+    assert [cluster.status_for(it, "c", "GET /key") for it in (ann, bob)] == [503, 200]
 
 
 def test_changed_file_only_takes_away(cluster):

@@ -219,7 +219,11 @@ class EtcdAPI:
             if is_queued(name) and (wait := self._write_queue.admit(request, size)):
                 await wait
             fields = await run_in_steps(decoding, self._clock.callLater)
-        outcome = await self.call(name, request, fields)
+        try:
+            outcome = await self.call(name, request, fields)
+        except Refusal as refusal:
+            await self.backend.access.reconsider(request, refusal)
+            outcome = await self.call(name, request, fields)
         if isinstance(outcome, bytes):
             return outcome
         text, revision = outcome

@@ -289,6 +289,10 @@ class Call(GrpcStream, kw_only=True):
         name = self.method.name
         fields = await self._decode_when_admitted(request)
         decoded = convert(fields, api.methods[name][0])
+        try:
+            return await self._finish(api.call(name, request, decoded))
+        except Refusal as refusal:
+            await api.backend.access.reconsider(request, refusal)
         return await self._finish(api.call(name, request, decoded))
 
     async def _encode(self, json: str, revision: int) -> bytes:

@@ -107,6 +107,22 @@ class AccessControl:
         users = self.file_users
         return users is not None and users.second_check.is_due(request, refusal)
 
+    async def reconsider(self, request: AnyRequest, refusal: Refusal) -> None:
+        """
+        Raise a refusal that a request's body has caused, unless it is out of date.
+
+        That is so if the user turns out to have other rights once the node has caught
+        up. The request then has its current user, and should be served again.
+        """
+        if refusal.status != 403 or not self.is_doubtful(request, refusal):
+            raise refusal
+        assert self.file_users is not None
+        assert self.permissions is not None
+        await self.file_users.second_check.catch_up()
+        if self.is_current(request.as_user):
+            raise refusal
+        self.permissions.check(request)
+
     async def admit(
         self, request: AnyRequest, until_fresh: Callable[[ReadLevel], Awaitable[None]]
     ) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING
 from zlib import crc32
@@ -159,11 +158,16 @@ class FileUsers:
         header = basic_authorization(f"{name}:{password}")
         has_caught_up = name == ADMIN
         while not self._admits_plain(request, header):
-            with suppress(LookupError):
+            denial: Exception
+            try:
                 request.as_user = self._find_throttled(request, header)
                 break
+            except LookupError:
+                denial = LookupError(self.describe(header))
+            except Refusal as refusal:
+                denial = refusal
             if has_caught_up or not await self.second_check.catch_up():
-                raise LookupError(self.describe(header))
+                raise denial
             has_caught_up = True
         return self._tokens.issue(digest_in(header))
 

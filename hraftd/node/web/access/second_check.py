@@ -8,6 +8,7 @@ exceptions:
 
 - A denial may be due to a change that this node lacks. Clients take a denial for final,
   and delete their caches, so a node that cannot catch up responds with a 503 instead.
+  A new user's requests look like guesses, so the throttle's refusal is a denial too.
 - An operator's change of the members or the leader is no write, so the leader does not
   check its user.
 """
@@ -69,7 +70,7 @@ class SecondCheck:
             return bool(_CLUSTER_CHANGE.match(line)) and not self._freshness.is_fresh()
         login = basic_credentials(authorization_in(request) or b"") or b""
         return (
-            refusal.status in (401, 403)
+            refusal.status in (401, 403, 429)
             and not login.startswith(f"{ADMIN}:".encode())
             and (self._lacks_users or not self._freshness.is_fresh())
         )
