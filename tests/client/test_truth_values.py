@@ -49,7 +49,15 @@ UNSTARTED = {
 CONDITIONS = Exists("a"), Absent("a"), HasValue("a", ""), ChangedAt("a", 1)
 
 #: These exist only if something was done or found.
-ALWAYS_TRUE = {"Event", "Item", "Leader", "Restored", "SnapshotInfo"}
+ALWAYS_TRUE = {
+    "Change",
+    "Event",
+    "Item",
+    "Leader",
+    "Restored",
+    "SnapshotInfo",
+    "Undone",
+}
 
 NEVER_RETURNED = {"Client", "Delete", "Expire", "Get", "Set"}
 
@@ -62,8 +70,8 @@ def test_every_public_class_is_covered() -> None:
         if isinstance(it, type) and not issubclass(it, Exception)
     }
     conditions = {type(it).__name__ for it in CONDITIONS}
-    covered = {*CALLS, *UNSTARTED, *conditions, *ALWAYS_TRUE, *NEVER_RETURNED, "Mirror"}
-    assert classes - covered == set()
+    covered = {*CALLS, *UNSTARTED, *conditions, *ALWAYS_TRUE, *NEVER_RETURNED}
+    assert classes - covered == {"History", "Mirror"}
 
 
 @pytest.mark.parametrize("name", CALLS)
@@ -102,6 +110,12 @@ def test_unstarted_object_is_not_a_truth_value(make) -> None:
 def test_condition_is_not_a_truth_value(condition) -> None:
     with pytest.raises(TypeError, match="pass it to transact"):
         bool(condition)
+
+
+def test_history_is_true_only_if_it_has_changes() -> None:
+    change = hraftd.Change("7", 7, None, None, None, "a", None, "", False)
+    assert hraftd.History((change,), 0, None)
+    assert not hraftd.History((), 0, None)
 
 
 def test_mirror_is_true_only_if_it_has_keys() -> None:
