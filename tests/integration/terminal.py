@@ -54,7 +54,7 @@ _MEASURED = re.compile(
 _ANSWERED = re.compile(r"^HTTP (\d+)\n", re.M)
 
 #: In a cluster of three the first write has this index.
-_FIRST_WRITE = 7
+_FIRST_WRITE = 8
 #: The time limit for all commands of a page, in seconds.
 _MOST_SECONDS = 300
 
