@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 from attrs import evolve, frozen
 
 from hraftd.client import responses
-from hraftd.client.errors import PreconditionFailed
+from hraftd.client.errors import PreconditionFailed, Refused
 from hraftd.client.failover.retry import Call
 from hraftd.client.keys import KeyMethods, read_kind
 from hraftd.client.messages.request import Request, RequestKind
@@ -77,6 +77,16 @@ def _selection(prefix: str, *, literal: bool) -> dict[str, str]:
     in_path(prefix, "a prefix")
     complete = complete_prefix(prefix, is_literal=literal)
     return query(prefix=complete, key=None if complete == prefix else prefix)
+
+
+async def is_key(
+    client: KeyMethods, name: str, level: Level | None, timeout: Duration | None = None
+) -> bool:
+    """Return whether a name is a key that the user may read, and not only a prefix."""
+    try:
+        return await client.get(name, level=level, timeout=timeout) is not None
+    except Refused:
+        return False
 
 
 class HistoryMethods(KeyMethods):
@@ -157,7 +167,11 @@ class HistoryMethods(KeyMethods):
         async def read() -> History:
             if "key" in parameters:
                 kept = await self.kept_prefixes(level=level, timeout=timeout)
-                if parameters["prefix"] in kept and not prefix.startswith(kept):
+                if (
+                    parameters["prefix"] in kept
+                    and not prefix.startswith(kept)
+                    and not await is_key(self, prefix, level, timeout)
+                ):
                     # The name of a kept prefix was given without its slash.
                     del parameters["key"]
             changes: list[Change] = []

@@ -72,6 +72,23 @@ def test_advice_for_another_prefix_makes_its_history_last(shell):
     assert "has only 'flags/', 'my app/'" in shell.run("history ''").err
 
 
+def test_advice_for_a_key_makes_the_history_of_that_key_last(shell):
+    shell.run("set db/host a")
+    advice = shell.run("history db/host").err.partition("run: hraftd ")[2]
+    assert shell.run(advice.strip()).status == DONE
+    shell.run("set db/host b")
+    assert shell.run("history db/host --since 1d").out.endswith("a -> b\n")
+
+
+def test_history_of_a_prefix_is_not_passed_off_as_that_of_a_key(shell):
+    shell.run("set flags on")
+    ran = shell.run("history flags")
+    assert "flags = on" in ran.out
+    assert "the lasting history has only 'flags/'" in ran.err
+    shell.run("delete flags")
+    assert "'flags/' is complete from" in shell.run("history flags").err
+
+
 def test_dropped_history_is_gone(shell):
     shell.run("set flags/a 1")
     assert shell.run("history flag/ --drop").status == CONDITION_FAILED

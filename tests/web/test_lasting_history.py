@@ -3,6 +3,7 @@
 import pytest
 
 from hraftd import OutcomeUnknown, PreconditionFailed, Refused
+from hraftd.node.gateway.limits import Limits
 from hraftd.node.gateway.writes.authorship import Authorship
 from tests.tools.virtual_cluster import NOW, cluster
 from tests.web.secure import SecureNodes
@@ -108,6 +109,33 @@ def test_undo_fails_if_a_key_changes_after_the_plan(cluster, later):
     )
     with pytest.raises(PreconditionFailed, match="has changed since"):
         cluster.ask("a", lambda it: it.undo(index))
+
+
+@pytest.mark.medium
+def test_history_of_a_key_is_refused_if_only_the_keys_under_it_are_kept(cluster):
+    keep(cluster)
+    put(cluster, "flags", "on")
+    with pytest.raises(Refused, match="'flags' is not under a prefix"):
+        cluster.ask("a", lambda it: it.history("flags"))
+    assert cluster.ask("a", lambda it: it.history("flags/")).changes == ()
+
+
+@pytest.mark.medium
+def test_dry_run_refuses_an_undo_that_is_too_large_for_a_transaction(cluster):
+    keep(cluster)
+
+    def delete_two_values(size):
+        for key in "xy":
+            put(cluster, f"flags/{key}", "\x01" * size)
+        return cluster.succeed("DELETE /key?prefix=flags/", name="a").content["index"]
+
+    # JSON needs six bytes for each of these characters.
+    most = Limits().max_body_bytes // (2 * 6)
+    index = delete_two_values(most)
+    with pytest.raises(Refused, match=f"one transaction.* --at {index - 1}"):
+        cluster.ask("a", lambda it: it.undo(index, dry_run=True))
+    index = delete_two_values(most - 20)
+    assert cluster.ask("a", lambda it: it.undo(index)).index
 
 
 @pytest.mark.medium

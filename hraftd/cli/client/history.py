@@ -11,6 +11,7 @@ from hraftd.cli.client.changes import recent_history
 from hraftd.cli.exit_codes import CONDITION_FAILED, DONE, FAILED, USAGE, CommandError
 from hraftd.cli.output import count_keys
 from hraftd.client import PreconditionFailed, Refused
+from hraftd.client.history import is_key
 from hraftd.common.prefixes import complete_prefix
 
 if TYPE_CHECKING:
@@ -42,9 +43,21 @@ async def history(client: Client, options: Namespace, screen: Screen) -> int:
     except Refused:
         # The node is too old for the route, or will refuse the next request too.
         kept = ()
+    typed = options.prefix
+    is_literal = options.literal
+    # Keeping ``mode/`` does not keep the key ``mode``.
+    is_outside = typed != prefix and not typed.startswith(kept)
+    if is_outside and await is_key(client, typed, options.level):
+        prefix = typed
+        is_literal = True
     if prefix.startswith(kept) and not options.recent:
-        return await _print_lasting(client, options, screen)
-    advice = _advice(prefix, kept, options)
+        subject = f"{prefix!r} is " if is_outside else ""
+        return await _print_lasting(client, options, screen, subject)
+    advice = (
+        "leave out --recent"
+        if options.recent
+        else _advice(prefix, kept, is_literal=is_literal)
+    )
     if options.since:
         raise CommandError(FAILED, f"only the lasting history has times; {advice}")
     await recent_history(client, options, screen)
@@ -53,15 +66,13 @@ async def history(client: Client, options: Namespace, screen: Screen) -> int:
     return DONE
 
 
-def _advice(prefix: str, kept: tuple[str, ...], options: Namespace) -> str:
+def _advice(prefix: str, kept: tuple[str, ...], *, is_literal: bool) -> str:
     """Say how to get a lasting history for a prefix that has none."""
-    if options.recent:
-        return "leave out --recent"
     if inside := [it for it in kept if it.startswith(prefix)]:
         return f"the lasting history has only {', '.join(map(repr, inside))}"
     is_keepable = not ("etcd/".startswith(prefix) or prefix.startswith("etcd/"))
     name = shlex.quote(prefix) if is_keepable else "PREFIX"
-    literal = " --literal" if options.literal else ""
+    literal = " --literal" if is_literal else ""
     return f"to keep them from now on, run: hraftd history {name} --keep{literal}"
 
 
@@ -105,7 +116,10 @@ async def _change(
     return DONE
 
 
-async def _print_lasting(client: Client, options: Namespace, screen: Screen) -> int:
+async def _print_lasting(
+    client: Client, options: Namespace, screen: Screen, subject: str
+) -> int:
+    """Print the changes; ``subject`` names the keys, if not all that were asked for."""
     found = await client.history(
         options.prefix,
         literal=options.literal,
@@ -123,7 +137,7 @@ async def _print_lasting(client: Client, options: Namespace, screen: Screen) -> 
         )
     time = found.complete_after_time
     screen.error(
-        f"hraftd history: complete from index {found.complete_after + 1}"
+        f"hraftd history: {subject}complete from index {found.complete_after + 1}"
         + (f" ({_local(time)})" if time else "")
     )
     return DONE

@@ -7,10 +7,16 @@ audit log and the history itself apply to it.
 
 from __future__ import annotations
 
+import json
 from typing import TYPE_CHECKING
 
 from hraftd.common.parsing import quote_briefly
-from hraftd.node.kv.lasting.reading import is_complete_from, is_in_force, writes_at
+from hraftd.node.kv.lasting.reading import (
+    is_complete_from,
+    is_in_force,
+    write_id,
+    writes_at,
+)
 from hraftd.node.web.parsing.operations import value_and_index
 from hraftd.server.requests.error_codes import ErrorCode
 from hraftd.server.requests.refusals import Refusal
@@ -73,8 +79,14 @@ def undoable_write(
     return changes
 
 
-def reverting(store: KeyValueStore, changes: Sequence[Change]) -> dict[str, object]:
-    """Return the body for ``POST /txn`` that reverts changes that are in force."""
+def reverting(
+    store: KeyValueStore, changes: Sequence[Change], max_body_bytes: int
+) -> dict[str, object]:
+    """
+    Return the body for ``POST /txn`` that reverts changes that are in force.
+
+    :raises Refusal: if that route would refuse the body for its size.
+    """
     conditions: list[object] = []
     operations: list[object] = []
     for change in changes:
@@ -90,4 +102,13 @@ def reverting(store: KeyValueStore, changes: Sequence[Change]) -> dict[str, obje
             if change.old is None
             else {"set": key, "value": change.old.decode()}
         )
-    return {"if": conditions, "then": operations}
+    body: dict[str, object] = {"if": conditions, "then": operations}
+    # JSON's escapes make a value up to six times as long as it is in the history.
+    if len(json.dumps(body, ensure_ascii=False).encode()) > max_body_bytes:
+        raise Refusal(
+            ErrorCode.HISTORY_CONFLICT,
+            f"cannot undo {write_id(changes[0])}: its old values exceed the "
+            f"{max_body_bytes} bytes of one transaction; `hraftd export PREFIX --at "
+            f"{changes[0].index - 1}` shows them",
+        )
+    return body

@@ -131,10 +131,8 @@ class HistoryAPI:
 
         def content() -> dict[str, object]:
             changes = undoable_write(self._store, name, index, request.as_user)
-            return {
-                "changes": [*map(_described, changes)],
-                "transaction": reverting(self._store, changes),
-            }
+            transaction = reverting(self._store, changes, self._limits.max_body_bytes)
+            return {"changes": [*map(_described, changes)], "transaction": transaction}
 
         return await self._read(request, parameters, content, index)
 
