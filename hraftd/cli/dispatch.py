@@ -248,6 +248,8 @@ def describe_error(error: HraftdError, options: Namespace) -> tuple[int, str]:
         case Refused(__cause__=InvalidResponse()):
             # Advice about hraftd's users does not apply to a proxy.
             return FAILED, str(error)
+        case Refused(code="path_not_found"):
+            return FAILED, f"{error}; if the node runs an earlier release, upgrade it"
         case Refused(status=401):
             return FAILED, _unknown_user(options)
         case Refused(status=403) if options.secure is None:
@@ -262,7 +264,8 @@ def _advice_on_rights(options: Namespace) -> str:
     prefix = getattr(options, "prefix", None)
     # For "delete", --prefix is a flag.
     typed = options.key if prefix is True else prefix
-    if not isinstance(typed, str):
+    needs_admin = any(getattr(options, it, False) for it in ("keep", "drop", "erase"))
+    if needs_admin or not isinstance(typed, str):
         return advice
     meant = complete_prefix(typed, is_literal=getattr(options, "literal", False))
     return advice if meant == typed else f"write {meant!r}, or {advice}"

@@ -2,10 +2,13 @@
 
 import json
 import re
+from argparse import Namespace
 
 import pytest
 from twisted.internet.defer import succeed
 
+from hraftd import Refused
+from hraftd.cli.dispatch import describe_error
 from hraftd.cli.exit_codes import CONDITION_FAILED, DONE, FAILED, USAGE
 from hraftd.node.web.routes.history import HistoryAPI
 from tests.cli import Shell, Terminal
@@ -171,6 +174,13 @@ def test_refusal_says_why(shell, line, status, reason):
     ran = shell.run(line)
     assert (ran.status, ran.out) == (status, "")
     assert reason in ran.err
+
+
+@pytest.mark.parametrize("erase", [False, True])
+def test_slash_is_suggested_only_if_it_could_help(erase):
+    options = Namespace(prefix="flags", erase=erase, secure=None)
+    _, message = describe_error(Refused("not allowed", 403), options)
+    assert ("write 'flags/'" in message) is not erase
 
 
 def test_names_and_values_stay_text_in_a_terminal(shell):

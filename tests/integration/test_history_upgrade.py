@@ -33,6 +33,7 @@ def test_history_begins_after_the_upgrade_and_reaches_a_new_node(
     until(lambda: len(new.status()["members"]) == 2, "it has joined")
     succeed(old, "set flags/a 1")
     assert "flags/a = 1" in hraftd(old, "history flags/").stdout
+    assert "upgrade it" in hraftd(old, "history flags/ --keep").stderr
     assert (
         "upgrade or start old"
         in hraftd(new, "history flags/ --keep --timeout 2s").stderr
