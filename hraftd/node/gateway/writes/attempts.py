@@ -41,7 +41,8 @@ from hraftd.node.kv.codec import (
     needs_stamp,
     without_authors,
 )
-from hraftd.node.kv.commands import Batch, JournalEntry
+from hraftd.node.kv.codec.headers import KINDS
+from hraftd.node.kv.commands import Batch, JournalEntry, Set
 from hraftd.node.kv.etcd.commands import EtcdCommand
 from hraftd.node.kv.idempotency import digest_of
 from hraftd.node.kv.results import plain
@@ -163,6 +164,9 @@ class Attempts:
         self, command: bytes, since: int | None, users_revision: int | None = None
     ) -> Deferred[Applied] | None:
         """See :meth:`hraftd.server.requests.admission.Admission.guard_commands`."""
+        if KINDS.get(command[:1]) is Set:
+            # The most common command has no envelope, and so no idempotency key.
+            return None
         inner = without_authors(command)
         if (kind := kind_of(inner)) is EtcdCommand:
             return None

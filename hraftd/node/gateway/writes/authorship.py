@@ -69,16 +69,16 @@ class Authorship:
     def admit(self, command: bytes) -> None:
         """Check the command that is about to be appended, or raise ``Overloaded``."""
         core = self._server.consensus
-        applied = self._server.last_applied
         if core.current_term != self._term:
             self._term = core.current_term
             self._appended = {}
-            first = max(applied, core.log.memory_index) + 1
+            first = max(self._server.last_applied, core.log.memory_index) + 1
             for entry in core.log.between(first, core.log.last_index):
                 if isinstance(entry.payload, bytes):
                     self._record(entry.index, entry.payload)
         prefixes = self._store.lasting.prefixes
         if self._appended:
+            applied = self._server.last_applied
             self._appended = {
                 at: it for at, it in self._appended.items() if at > applied
             }
@@ -87,10 +87,11 @@ class Authorship:
         if may_concern(command, prefixes):
             message = "this node has not yet applied a new kept prefix; try again"
             raise Overloaded(message, Cause.AUTHORS_MISSING)
-        self._record(core.log.last_index + 1, command)
+        if command[:1] == VERSIONED:
+            self._record(core.log.last_index + 1, command)
 
     def _record(self, log_index: int, command: bytes) -> None:
-        if command[:1] == VERSIONED and kind_of(command) is KeepHistory:
+        if kind_of(command) is KeepHistory:
             choice = decode_command(command)
             assert isinstance(choice, KeepHistory)
             self._appended[log_index] = choice.prefix

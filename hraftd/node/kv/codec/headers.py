@@ -50,6 +50,13 @@ KINDS: dict[bytes, type] = {
     EXPIRE: Timestamped,
 }
 
+#: Most commands have no envelope, so their first letter says all about their kind.
+_BARE_KINDS = {
+    letter: kind
+    for letter, kind in KINDS.items()
+    if letter not in (STAMP, IDEMPOTENT, VERSIONED, REQUIRE_VERSION)
+}
+
 _VERSIONS = {letter: DECLARATIONS[kind].version for letter, kind in KINDS.items()}
 _VERSIONS[TTL_TRANSACTION] = TTL_VERSION
 
@@ -100,6 +107,8 @@ def kind_of(command: bytes) -> type | None:
 
     The class is ``Timestamped`` for a timestamp without a command.
     """
+    if kind := _BARE_KINDS.get(command[:1]):
+        return kind
     letter, position = find_letter(command)
     if letter == VERSIONED:
         letter = command[position + 2 : position + 3]
@@ -108,6 +117,8 @@ def kind_of(command: bytes) -> type | None:
 
 def command_version(command: bytes) -> int:
     """Return the oldest wire version whose servers can apply an encoded command."""
+    if (letter := command[:1]) in _BARE_KINDS:
+        return _VERSIONS[letter]
     letter, position = find_letter(command)
     if letter == VERSIONED:
         return int.from_bytes(command[position + 1 : position + 2], "big")

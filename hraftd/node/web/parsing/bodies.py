@@ -233,7 +233,9 @@ def check_value(key: str, value: str, limits: Limits) -> None:
 def raw_value(body: bytes, key: str, limits: Limits) -> str:
     """Decode and validate the body of a ``PUT``, which is the value for ``key``."""
     value = text_of(body, "the value")
-    check_value(key, value, limits)
+    # Decoded text is valid Unicode, so only its size can be wrong.
+    if len(body) > limits.max_value_bytes:
+        check_value(key, value, limits)
     return value
 
 
