@@ -74,6 +74,11 @@ READS = {
 
 OTHER_CALLS = {
     "backup": lambda it, **more: it.backup(lambda _: None, **more),
+    "drop_history": lambda it, **more: it.drop_history("k/", **more),
+    "erase_history": lambda it, **more: it.erase_history("k", **more),
+    "history": lambda it, **more: it.history("k", **more),
+    "keep_history": lambda it, **more: it.keep_history("k/", **more),
+    "kept_prefixes": lambda it, **more: it.kept_prefixes(**more),
     "leader": lambda it, **more: it.leader(**more),
     "nodes": lambda it, **more: it.nodes(**more),
     "remove": lambda it, **more: it.remove("x", **more),
@@ -81,6 +86,8 @@ OTHER_CALLS = {
     "snapshot": lambda it, **more: it.snapshot(**more),
     "status": lambda it, **more: it.status(**more),
     "transfer": lambda it, **more: it.transfer("x", **more),
+    "undo": lambda it, **more: it.undo(7, **more),
+    "values_at": lambda it, **more: it.values_at("k/", 7, **more),
 }
 
 CALLS = WRITES | READS | OTHER_CALLS

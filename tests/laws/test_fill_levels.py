@@ -255,7 +255,8 @@ class Story:
         self.cluster.wait(2)
 
     def restart(self):
-        self.cluster.succeed("POST /snapshot")
+        for name in self.cluster.names:
+            self.cluster.succeed("POST /snapshot", name=name)
         self.cluster.restart()
         self.has_forgotten = True
         self.check_hash(min(self.hashes))
