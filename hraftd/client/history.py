@@ -47,13 +47,16 @@ class Change:
 
 @frozen
 class History:
-    """The recorded changes of some keys, oldest first."""
+    """The recorded changes of some keys, oldest first. It is false if it has none."""
 
     changes: tuple[Change, ...]
     #: No change after this index is missing. Earlier changes may be.
     complete_after: int
     #: The time of that index, if it is known.
     complete_after_time: datetime | None
+
+    def __bool__(self) -> bool:
+        return bool(self.changes)
 
 
 @frozen
