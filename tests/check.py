@@ -1,7 +1,5 @@
 """``python -m tests.check`` runs the linter, mypy, and the quick and medium tests."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -12,8 +12,6 @@ All of these run in parallel. ``pytest tests/storage`` runs all tests in that fo
 and ``pytest tests`` runs everything.
 """
 
-from __future__ import annotations
-
 import gc
 import os
 import random

@@ -1,7 +1,5 @@
 """Timers on a monotonic clock, and waiting with a timeout."""
 
-from __future__ import annotations
-
 import sys
 import time
 

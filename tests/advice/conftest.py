@@ -1,7 +1,5 @@
 """The fixture that these tests share."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from tempfile import TemporaryDirectory

@@ -4,8 +4,6 @@ Complete nodes on the simulator's network and disks, as their operator sees them
 A test starts nodes with command lines, reads their logs, and sends them HTTP requests.
 """
 
-from __future__ import annotations
-
 import json
 import shutil
 from itertools import count

@@ -1,7 +1,5 @@
 """Steps for the tests that start a node from an old copy of its data."""
 
-from __future__ import annotations
-
 from shutil import copytree
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """Advice about addresses that are wrong, or that have changed."""
 
-from __future__ import annotations
-
 import re
 import shutil
 from typing import TYPE_CHECKING

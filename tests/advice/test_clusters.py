@@ -1,7 +1,5 @@
 """Advice about forming a cluster, about its members, and about a second cluster."""
 
-from __future__ import annotations
-
 from itertools import count
 from math import ceil, log2
 from typing import TYPE_CHECKING

@@ -10,8 +10,6 @@ The judge reads only the nodes' keys and the bytes of the backups. It also count
 acknowledged writes that a node has in its log, but does not know to be committed.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

@@ -1,7 +1,5 @@
 """Advice about links that are slow or blocked."""
 
-from __future__ import annotations
-
 from itertools import permutations
 from typing import TYPE_CHECKING
 

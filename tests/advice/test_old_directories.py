@@ -1,7 +1,5 @@
 """An old data directory comes back under a member's name."""
 
-from __future__ import annotations
-
 import errno
 import re
 from typing import TYPE_CHECKING

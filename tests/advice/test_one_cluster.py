@@ -1,7 +1,5 @@
 """A node without its data is no second cluster, and a client stays with one cluster."""
 
-from __future__ import annotations
-
 import gc
 from io import BytesIO
 from random import Random

@@ -1,7 +1,5 @@
 """What nodes do and advise when their replicas differ, or their disks are full."""
 
-from __future__ import annotations
-
 import re
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """Volumes are restored, and the advice has to lead to the newest data."""
 
-from __future__ import annotations
-
 import re
 from shutil import copytree
 from typing import TYPE_CHECKING

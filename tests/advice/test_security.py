@@ -1,7 +1,5 @@
 """Advice about certificates, and about the change to secure mode."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import tempfile

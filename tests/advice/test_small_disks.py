@@ -1,7 +1,5 @@
 """Nodes on small or full disks: garbage is freed, others go on, and advice works."""
 
-from __future__ import annotations
-
 import re
 import shutil
 from collections import Counter

@@ -4,8 +4,6 @@ Advice about a data directory that cannot be used.
 ``tests/integration/test_full_disks.py`` follows the advice about a full disk.
 """
 
-from __future__ import annotations
-
 import shutil
 import sys
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """Made-up results of benchmarks."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from benchmarks.load import BASELINE

@@ -1,7 +1,5 @@
 """The benchmark of the Python clients, against real nodes."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import pytest

@@ -1,7 +1,5 @@
 """What the gRPC load generator does to etcd, and which responses it counts."""
 
-from __future__ import annotations
-
 import shutil
 import socket
 from base64 import b64decode, b64encode

@@ -1,7 +1,5 @@
 """The starts and the stalls, with few keys: what they time, and what they verify."""
 
-from __future__ import annotations
-
 from itertools import count
 from threading import Event
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """The library scenario: its figures, its check of the counter, and its table."""
 
-from __future__ import annotations
-
 from itertools import count
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """The loads against real nodes: every request succeeds, and failures are noticed."""
 
-from __future__ import annotations
-
 import shutil
 from typing import TYPE_CHECKING
 

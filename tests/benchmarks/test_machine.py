@@ -1,7 +1,5 @@
 """The description of the machine that is saved with the figures."""
 
-from __future__ import annotations
-
 import sysconfig
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """The figures in the documentation match the saved run."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

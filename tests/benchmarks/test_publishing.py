@@ -1,7 +1,5 @@
 """Only several complete runs of the same code may replace the published figures."""
 
-from __future__ import annotations
-
 import json
 import sys
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """Turning measurements into ratios, verdicts, tables and a plot."""
 
-from __future__ import annotations
-
 import math
 import re
 from typing import TYPE_CHECKING

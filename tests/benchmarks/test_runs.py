@@ -1,7 +1,5 @@
 """The command, the runner, and the processes that they start."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import signal

@@ -1,7 +1,5 @@
 """The arithmetic and the reporting of the slow-disk and distance scenarios."""
 
-from __future__ import annotations
-
 import json
 import math
 from typing import TYPE_CHECKING

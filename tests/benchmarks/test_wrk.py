@@ -1,7 +1,5 @@
 """What wrk sends, and how its responses are counted."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

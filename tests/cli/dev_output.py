@@ -1,7 +1,5 @@
 """Reads what ``hraftd dev`` prints."""
 
-from __future__ import annotations
-
 import re
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """Turns etcd's flags into a node's settings and warnings."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.logger import LogLevel, capturedLogs, formatEvent

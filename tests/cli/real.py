@@ -1,7 +1,5 @@
 """Run this checkout's commands as real processes."""
 
-from __future__ import annotations
-
 import os
 import random
 import signal

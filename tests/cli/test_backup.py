@@ -1,7 +1,5 @@
 """``backup`` and ``restore``: atomic files, confirmation prompts and progress bars."""
 
-from __future__ import annotations
-
 import gzip
 import io
 import json

@@ -1,7 +1,5 @@
 """Programs whose output is closed before or while they write to it."""
 
-from __future__ import annotations
-
 import errno
 import os
 import subprocess

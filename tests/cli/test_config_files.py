@@ -1,7 +1,5 @@
 """import and export against a cluster: what they change, print and refuse."""
 
-from __future__ import annotations
-
 import io
 import json
 import sys

@@ -1,7 +1,5 @@
 """What each format of ``hraftd import`` means, and how a broken file is reported."""
 
-from __future__ import annotations
-
 import io
 import sys
 import tracemalloc

@@ -1,7 +1,5 @@
 """``hraftd dev`` and the client commands, run as real processes."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

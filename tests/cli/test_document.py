@@ -1,7 +1,5 @@
 """Checks ``docs/reference/command-line.rst`` against the commands."""
 
-from __future__ import annotations
-
 import re
 
 from hraftd.cli import exit_codes

@@ -1,7 +1,5 @@
 """Compares the ``.env`` parser with bash, python-dotenv and Node's dotenv."""
 
-from __future__ import annotations
-
 import io
 import json
 import re

@@ -1,7 +1,5 @@
 """``hraftd-etcd`` honours, ignores or refuses each of etcd's flags."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

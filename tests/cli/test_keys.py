@@ -1,7 +1,5 @@
 """get, set, delete, list and watch: their effects, output and exit statuses."""
 
-from __future__ import annotations
-
 import io
 import json
 import shlex

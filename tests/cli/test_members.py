@@ -1,7 +1,5 @@
 """status, nodes, remove and transfer: inspecting and changing the cluster."""
 
-from __future__ import annotations
-
 import json
 import re
 from typing import TYPE_CHECKING, Any

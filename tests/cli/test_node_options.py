@@ -1,7 +1,5 @@
 """The command line of a node: how options are parsed, and which are refused."""
 
-from __future__ import annotations
-
 import json
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """``hraftd inspect`` and ``--backup`` read a backup file without a node."""
 
-from __future__ import annotations
-
 import io
 import json
 from hashlib import blake2b

@@ -1,7 +1,5 @@
 """``hraftd recover``: its output, and the confirmation before it changes a node."""
 
-from __future__ import annotations
-
 import io
 import json
 import socket

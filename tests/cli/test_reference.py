@@ -1,7 +1,5 @@
 """``hraftd completion`` and ``hraftd manual``, using the real shells if installed."""
 
-from __future__ import annotations
-
 import re
 import shutil
 from typing import TYPE_CHECKING

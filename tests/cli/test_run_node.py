@@ -1,7 +1,5 @@
 """How the console command starts a node."""
 
-from __future__ import annotations
-
 import sys
 
 import pytest

@@ -1,7 +1,5 @@
 """Creating the directory of a secure cluster, and running commands with it."""
 
-from __future__ import annotations
-
 import io
 import json
 import os

@@ -1,7 +1,5 @@
 """``hraftd shell``, against a node on a real port."""
 
-from __future__ import annotations
-
 import io
 import json
 import sys

@@ -5,8 +5,6 @@ The endpoints are drawn from every kind of node that an operator may leave in a 
 The judge knows only how each was set up, and which requests each has received.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from itertools import permutations

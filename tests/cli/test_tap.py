@@ -1,7 +1,5 @@
 """The ``twistd`` plugin."""
 
-from __future__ import annotations
-
 from contextlib import nullcontext
 from unittest.mock import Mock
 

@@ -1,7 +1,5 @@
 """Splitting a line into words, with shell-style quoting."""
 
-from __future__ import annotations
-
 import shlex
 import sys
 

@@ -1,7 +1,5 @@
 """Commands in a script that is interrupted, as PID 1, and without ``/proc``."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import shutil

@@ -1,7 +1,5 @@
 """A cluster whose keys are mirrored, and the faults that a mirror must survive."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from twisted.internet.defer import Deferred

@@ -1,7 +1,5 @@
 """Runs a test's code in another thread or process."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

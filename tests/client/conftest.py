@@ -1,7 +1,5 @@
 """Fixtures that provide real nodes and select the transport."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import pytest

@@ -1,7 +1,5 @@
 """Finds and runs the manual's examples of the client."""
 
-from __future__ import annotations
-
 import ast
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """A real port whose connections a test serves by hand."""
 
-from __future__ import annotations
-
 import socket
 from contextlib import ExitStack
 from typing import TYPE_CHECKING

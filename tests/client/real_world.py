@@ -1,7 +1,5 @@
 """Clients of a real node in memory, on a virtual clock."""
 
-from __future__ import annotations
-
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Any
 

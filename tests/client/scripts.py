@@ -1,7 +1,5 @@
 """Responses and events for the scripts of fake nodes."""
 
-from __future__ import annotations
-
 import json
 from typing import TYPE_CHECKING, Any
 

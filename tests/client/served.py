@@ -1,7 +1,5 @@
 """An in-memory node on a real port, for clients without a reactor."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from twisted.internet.task import Clock, LoopingCall

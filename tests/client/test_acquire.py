@@ -1,7 +1,5 @@
 """Locks without a block: ``acquire`` and ``release``."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from concurrent.futures import ThreadPoolExecutor

@@ -6,8 +6,6 @@ Behaviour shared with the blocking client is tested in
 (:mod:`tests.client.test_documents`) also exercise its requests.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from io import BytesIO

@@ -1,7 +1,5 @@
 """Streaming backups and restores, against scripted nodes."""
 
-from __future__ import annotations
-
 from io import BytesIO
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The blocking client, against a node on a real port."""
 
-from __future__ import annotations
-
 import errno
 import inspect
 import os

@@ -1,7 +1,5 @@
 """Which results still have code to run, and so still need their lock."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import closing
 

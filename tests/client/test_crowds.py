@@ -1,7 +1,5 @@
 """Many calls at once share a limited number of connections."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import os

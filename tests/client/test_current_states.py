@@ -1,7 +1,5 @@
 """A reader sees only states that existed, and a mirror knows whether it is current."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """A node's error codes reach the exceptions that programs catch."""
 
-from __future__ import annotations
-
 from io import BytesIO
 from typing import TYPE_CHECKING
 

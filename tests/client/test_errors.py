@@ -1,7 +1,5 @@
 """The client's exceptions, and the error codes that they carry."""
 
-from __future__ import annotations
-
 import copy
 import pickle
 

@@ -5,8 +5,6 @@ A model cluster tracks idempotency keys as the real one does, and Hypothesis cho
 the faults. Tests with real processes are in :mod:`tests.client.test_processes`.
 """
 
-from __future__ import annotations
-
 from itertools import product
 from typing import TYPE_CHECKING, Any
 

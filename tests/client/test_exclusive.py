@@ -5,8 +5,6 @@ Each case combines a body with wrappers. The judge is the body itself, which rea
 lock's key through another client at each of its steps.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 from contextlib import asynccontextmanager, contextmanager, suppress

@@ -4,8 +4,6 @@
 The judge is Python: each generated function runs with and without the decorator.
 """
 
-from __future__ import annotations
-
 import asyncio
 import decimal
 import gc

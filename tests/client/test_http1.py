@@ -1,7 +1,5 @@
 """The response parser: against ``http.client``, on bad input, and under fuzzing."""
 
-from __future__ import annotations
-
 import gzip
 import http.client
 from io import BytesIO

@@ -1,7 +1,5 @@
 """The client imports slow modules only when it needs them, and in a harmless place."""
 
-from __future__ import annotations
-
 import ast
 from pathlib import Path
 from pkgutil import resolve_name

@@ -1,7 +1,5 @@
 """The clients without a reactor survive signals, gevent's forks and Python's exit."""
 
-from __future__ import annotations
-
 import gc
 import os
 import sys

@@ -1,7 +1,5 @@
 """Clients that are dropped, run in frozen time, or outlive their reactor."""
 
-from __future__ import annotations
-
 import asyncio
 import copy
 import gc

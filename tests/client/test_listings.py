@@ -1,7 +1,5 @@
 """A listing shows the state of its first page, on whichever nodes it continues."""
 
-from __future__ import annotations
-
 import pytest
 from attrs import evolve
 from twisted.internet.defer import Deferred

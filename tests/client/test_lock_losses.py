@@ -1,7 +1,5 @@
 """A lost lock is reported on stderr, in a program that does not configure logging."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.client.concurrency import run

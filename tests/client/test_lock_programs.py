@@ -1,7 +1,5 @@
 """Programs that use locks while nodes and processes fail."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import sys

@@ -7,8 +7,6 @@ if its sender has hung up. The judge looks only at the node's keys and the locks
 members.
 """
 
-from __future__ import annotations
-
 from random import Random
 from typing import TYPE_CHECKING, Any
 from unittest.mock import Mock

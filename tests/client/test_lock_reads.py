@@ -1,7 +1,5 @@
 """A mirror can wait for the fencing token of a lock."""
 
-from __future__ import annotations
-
 from tests.client.real_world import RealWorld
 
 

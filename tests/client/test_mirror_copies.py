@@ -1,7 +1,5 @@
 """A copy of a mirror shows one state, and any other read shows the latest."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from itertools import count
 from threading import Thread

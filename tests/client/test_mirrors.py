@@ -1,7 +1,5 @@
 """Mirrors and ``update``, which each client builds on watches and conditions."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Only a node's errors say something about the data, even if a proxy's look alike."""
 
-from __future__ import annotations
-
 import io
 import json
 from typing import Any

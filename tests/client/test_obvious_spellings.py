@@ -1,7 +1,5 @@
 """Code that may be a mistake, but may also be meant, gets no error or ``warnings``."""
 
-from __future__ import annotations
-
 import pytest
 from twisted.internet.defer import Deferred, TimeoutError
 

@@ -1,7 +1,5 @@
 """A client does not blame a node for time that it has spent itself."""
 
-from __future__ import annotations
-
 import pytest
 from twisted.internet.defer import ensureDeferred
 

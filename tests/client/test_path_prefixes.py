@@ -1,7 +1,5 @@
 """A proxy must never make a call act on the wrong key."""
 
-from __future__ import annotations
-
 import pytest
 
 from hraftd.client import PreconditionFailed, Refused

@@ -1,7 +1,5 @@
 """How the socket transport keeps connections between requests, and when it does not."""
 
-from __future__ import annotations
-
 import pytest
 
 from hraftd.client import Absent, OutcomeUnknown, Set, Unavailable

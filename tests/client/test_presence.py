@@ -1,7 +1,5 @@
 """Two programs that register the same key with ``present``."""
 
-from __future__ import annotations
-
 from io import BytesIO
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """The client against real nodes whose leader is killed."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from itertools import count, islice

@@ -1,7 +1,5 @@
 """The client behind proxies that change, redirect or reject its requests."""
 
-from __future__ import annotations
-
 import gzip
 import io
 from typing import Any

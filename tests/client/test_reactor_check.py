@@ -1,7 +1,5 @@
 """The line that the client's warnings point to."""
 
-from __future__ import annotations
-
 from inspect import currentframe
 
 from twisted.internet.defer import maybeDeferred

@@ -6,8 +6,6 @@ The leader is killed while they run, and then there is no majority for a while.
 ``tests/integration/test_recipe_clients.py`` runs them with each client.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import time

@@ -1,7 +1,5 @@
 """A listing never combines two clusters, after whichever request one is replaced."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from urllib.parse import parse_qsl, urlsplit
 

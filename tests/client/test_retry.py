@@ -1,7 +1,5 @@
 """How the client handles nodes that are down, are not the leader, or do not respond."""
 
-from __future__ import annotations
-
 import gzip
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """A transfer that makes progress is not abandoned, unless it cannot end in time."""
 
-from __future__ import annotations
-
 import socket
 from contextlib import closing
 from typing import Any

@@ -4,8 +4,6 @@ Requests on real sockets, in the caller's thread or event loop.
 The test itself plays the node, so it decides when each byte is sent.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

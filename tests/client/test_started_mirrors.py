@@ -1,7 +1,5 @@
 """Long-lived mirrors: repeated starts, program exit and forks."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import os

@@ -1,7 +1,5 @@
 """A bad node or IP address costs the client one delay, not one for every call."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 import pytest

@@ -1,7 +1,5 @@
 """A result is false if nothing was done or found, or it refuses to be a truth value."""
 
-from __future__ import annotations
-
 from contextlib import aclosing
 
 import pytest

@@ -1,7 +1,5 @@
 """TTLs, prefixes and plain values in the client, against a real node in memory."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

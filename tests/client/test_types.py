@@ -1,7 +1,5 @@
 """What type checkers and editors know about the blocking and asyncio clients."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from inspect import signature

@@ -1,7 +1,5 @@
 """A watch from now delivers every later change and no earlier one, or it raises."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Watches: streaming changes, and resuming when a node fails."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

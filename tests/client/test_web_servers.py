@@ -1,7 +1,5 @@
 """The blocking client in web servers that fork or monkey-patch Python."""
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

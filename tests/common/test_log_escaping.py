@@ -4,8 +4,6 @@ No text can add a line to any log, or put a control character into it.
 The judge compares the log of arbitrary text with the log of a harmless word.
 """
 
-from __future__ import annotations
-
 import io
 import logging
 import unicodedata

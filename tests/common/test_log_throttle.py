@@ -1,7 +1,5 @@
 """Rate limits for log lines about callers' errors."""
 
-from __future__ import annotations
-
 from twisted.internet.task import Clock
 
 from hraftd.common.log_throttle import LOG_INTERVAL_SECONDS, MAX_TOPICS, LogThrottle

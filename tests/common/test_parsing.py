@@ -1,7 +1,5 @@
 """Parsing durations, booleans and integers as people write them."""
 
-from __future__ import annotations
-
 from decimal import Decimal
 
 import pytest

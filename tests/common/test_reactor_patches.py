@@ -1,7 +1,5 @@
 """Shortcuts in Twisted's socket handling must still deliver all bytes in order."""
 
-from __future__ import annotations
-
 import math
 import socket
 import sys

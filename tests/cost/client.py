@@ -1,7 +1,5 @@
 """The Python client's locks and semaphores, with the node's share of the work."""
 
-from __future__ import annotations
-
 from tests.client import A
 from tests.client.real_world import RealWorld, take
 

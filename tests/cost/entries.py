@@ -1,7 +1,5 @@
 """Logs whose entries carry many writes."""
 
-from __future__ import annotations
-
 from random import Random
 
 from twisted.internet.task import Clock

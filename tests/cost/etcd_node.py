@@ -1,7 +1,5 @@
 """A node in memory, and a client of its etcd API that checks each response."""
 
-from __future__ import annotations
-
 import json
 
 from twisted.internet.task import Clock

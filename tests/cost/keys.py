@@ -1,7 +1,5 @@
 """Requests beside many keys or leases that they do not return."""
 
-from __future__ import annotations
-
 from tests.cost.etcd_node import EtcdNode
 
 

@@ -1,7 +1,5 @@
 """Counts the lines of hraftd that run, which is the same on any machine."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Ranges of etcd's keys that return only a small part of what they concern."""
 
-from __future__ import annotations
-
 from random import Random
 from unittest.mock import patch
 

@@ -6,8 +6,6 @@ that many things, does its job within ``with meter``, and checks the result. To 
 cost that is the product of two numbers, it derives both from the size.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from tests.cost import client, entries, keys, ranges, users, watches

@@ -1,7 +1,5 @@
 """Requests by one of many users."""
 
-from __future__ import annotations
-
 from tests.etcd_api import b64, kv
 from tests.etcd_api.auth import EtcdNode
 

@@ -1,7 +1,5 @@
 """Many watches that resume together, beside a long history or many keys."""
 
-from __future__ import annotations
-
 import json
 
 from tests.cost.etcd_node import EtcdNode

@@ -1,7 +1,5 @@
 """Fixtures that decide how many cases are tried, and in which directory."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import tempfile

@@ -7,8 +7,6 @@ leave after a call. An :class:`Opener` opens it with the production storage, and
 this code.
 """
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

@@ -19,8 +19,6 @@ A lost write that lies before a surviving one reads as zeros (etcd 5230). After 
 without a power cut, every write survives.
 """
 
-from __future__ import annotations
-
 from itertools import product
 from pathlib import Path, PurePosixPath
 from typing import TYPE_CHECKING

@@ -6,8 +6,6 @@ process load it, the process controls it through :class:`Shim`, and
 :func:`read_recording` reads the result.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 import shutil

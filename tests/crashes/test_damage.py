@@ -12,8 +12,6 @@ An ordinary run flips one bit in each of a sample of the bytes; :mod:`tests.tool
 picks other samples. ``HRAFTD_CRASHES=all`` tries every bit and every length.
 """
 
-from __future__ import annotations
-
 import shutil
 from random import Random
 from typing import TYPE_CHECKING

@@ -10,8 +10,6 @@ Read-only directories are mounted read-only in a private namespace, because root
 write to anything else.
 """
 
-from __future__ import annotations
-
 import errno
 import shutil
 import subprocess

@@ -16,8 +16,6 @@ and second power cuts after many of the first ones. ``pytest -s`` shows the numb
 states.
 """
 
-from __future__ import annotations
-
 from random import Random
 from typing import TYPE_CHECKING
 

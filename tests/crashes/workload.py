@@ -9,8 +9,6 @@ few more steps are run (:func:`steps_after_crash`). With ``badly``, the whole wo
 is run once for each :class:`Fault` on the command line.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import sys

@@ -1,7 +1,5 @@
 """The encoding of entries: valid data round-trips, and anything else is refused."""
 
-from __future__ import annotations
-
 import json
 import struct
 

@@ -1,7 +1,5 @@
 """The encoding of plain values, in which a leader returns its results."""
 
-from __future__ import annotations
-
 import struct
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests of :mod:`hraftd.node.etcd_api`."""
 
-from __future__ import annotations
-
 import json
 from base64 import b64encode
 from typing import Any

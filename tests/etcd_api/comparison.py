@@ -11,8 +11,6 @@ Values that inevitably differ are normalised: IDs, terms and revisions. Revision
 replaced by their order of appearance.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import sys

@@ -1,7 +1,5 @@
 """Writes what ``etcdutl snapshot restore`` leaves, without the product's code."""
 
-from __future__ import annotations
-
 import json
 from random import Random
 from struct import pack

@@ -1,7 +1,5 @@
 """A cluster whose members are changed through etcd's API."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A node has an alarm while its quota refuses writes, even before that is full."""
 
-from __future__ import annotations
-
 import pytest
 
 from hraftd.node.etcd_api.execution import ALARM_SECONDS

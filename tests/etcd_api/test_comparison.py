@@ -1,7 +1,5 @@
 """hraftd gives the same responses as etcd."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

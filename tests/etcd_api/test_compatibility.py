@@ -1,7 +1,5 @@
 """Details in which hraftd follows etcd, found by comparing the two."""
 
-from __future__ import annotations
-
 import json
 from base64 import encodebytes
 

@@ -1,7 +1,5 @@
 """The overhead of the etcd API while unused, and its metrics and audit lines."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

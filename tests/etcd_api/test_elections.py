@@ -1,7 +1,5 @@
 """Calls outlast a change of leader or an outage, and leave nothing behind."""
 
-from __future__ import annotations
-
 import json
 from itertools import product
 

@@ -1,7 +1,5 @@
 """Hashes are equal exactly if the keys are, at any member and revision."""
 
-from __future__ import annotations
-
 import json
 from random import Random
 

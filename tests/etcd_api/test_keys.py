@@ -1,7 +1,5 @@
 """Keys and transactions, on a single node and on a cluster of three."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

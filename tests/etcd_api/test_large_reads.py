@@ -1,7 +1,5 @@
 """A page is short only at the end, and large responses stay within the budget."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from random import Random
 

@@ -1,7 +1,5 @@
 """Leases, and the keys that expire with them."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """The tokens from ``auth/authenticate``, at nodes whose users differ."""
 
-from __future__ import annotations
-
 import json
 from base64 import b64encode
 from hashlib import sha256

@@ -1,7 +1,5 @@
 """Health, alarms, compaction and the former path prefix."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import pytest

@@ -5,8 +5,6 @@ Each race sends a few overlapping requests to random nodes, over slow links and 
 Their outcomes and the resulting members must fit some order of the requests.
 """
 
-from __future__ import annotations
-
 import json
 from itertools import permutations
 from math import inf

@@ -1,7 +1,5 @@
 """etcd's calls for members, on simulated nodes, against a model of etcd's rules."""
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from random import Random

@@ -1,7 +1,5 @@
 """A node with etcd's flags exports the series that etcd's alerts and dashboard read."""
 
-from __future__ import annotations
-
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 from twisted.internet.task import Clock

@@ -1,7 +1,5 @@
 """Reads at an earlier revision, and previous values in watches: right or refused."""
 
-from __future__ import annotations
-
 from base64 import b64decode
 from collections import Counter
 from random import Random

@@ -4,8 +4,6 @@ Every field of a JSON response has a place in its gRPC message.
 gRPC's responses are converted from the JSON API's, which drops unknown fields silently.
 """
 
-from __future__ import annotations
-
 import json
 from collections import defaultdict
 from typing import Any

@@ -1,7 +1,5 @@
 """Reading etcd's files, whether they are intact or damaged."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from io import BytesIO
 from math import inf

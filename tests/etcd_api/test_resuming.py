@@ -1,7 +1,5 @@
 """Watches that start before the history does."""
 
-from __future__ import annotations
-
 import contextlib
 import random
 import sys

@@ -1,7 +1,5 @@
 """The header's revision, compactions, and the size of the history."""
 
-from __future__ import annotations
-
 import pytest
 
 from hraftd.common.tuning import Tuning

@@ -1,7 +1,5 @@
 """What users may do on a secure cluster."""
 
-from __future__ import annotations
-
 import json
 from itertools import product
 from typing import Any

@@ -1,7 +1,5 @@
 """The advice for calls that hraftd lacks, and the warning after ``auth enable``."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

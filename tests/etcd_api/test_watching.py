@@ -1,7 +1,5 @@
 """``/v3/watch``, which streams one line per revision."""
 
-from __future__ import annotations
-
 import json
 import socket
 import sys

@@ -1,7 +1,5 @@
 """Prepares stores for watches, and reads the results of watches."""
 
-from __future__ import annotations
-
 import json
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """Repeats runs with different faults; see :mod:`tests.faults`."""
 
-from __future__ import annotations
-
 import argparse
 import shutil
 import sys

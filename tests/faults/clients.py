@@ -13,8 +13,6 @@ responses form a history that :mod:`tests.tools.linearizability` can check:
 Some keys are written once and never deleted, so they can be checked without a search.
 """
 
-from __future__ import annotations
-
 import json
 import time
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """A cluster whose links, disks and clocks are controlled by the test."""
 
-from __future__ import annotations
-
 import shutil
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any

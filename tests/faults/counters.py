@@ -6,8 +6,6 @@ condition must always hold, whatever is batched with it, retried, or sent to ano
 node.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from threading import Event, Thread
 from traceback import format_exc

@@ -9,8 +9,6 @@ with the test, however the test ends.
 :class:`SyncDelay` preloads ``sync_delay.c`` into the node, which delays its syncs.
 """
 
-from __future__ import annotations
-
 import errno
 import shutil
 import subprocess

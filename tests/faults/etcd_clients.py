@@ -4,8 +4,6 @@ Concurrent clients of etcd's API, which record a history.
 They keep to the rules in :mod:`tests.faults.etcd_model`, which checks that history.
 """
 
-from __future__ import annotations
-
 import json
 import time
 from contextlib import closing

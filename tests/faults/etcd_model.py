@@ -19,8 +19,6 @@ outcome is unknown, or by the end of leases. Clients make that unambiguous:
   the deletion of the anchor shows at which revision the lease ended.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections import defaultdict
 from math import inf

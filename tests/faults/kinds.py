@@ -5,8 +5,6 @@ Choices within a fault, such as which node it hits, come from the random generat
 it is given. Half of the time a fault targets the leader, where it has the most effect.
 """
 
-from __future__ import annotations
-
 from contextlib import ExitStack, contextmanager, suppress
 from typing import TYPE_CHECKING
 

@@ -7,8 +7,6 @@ clients must be served. The clients stop, and the nodes must *converge* on the s
 at the same applied index. Last comes the *verdict* on what the clients saw.
 """
 
-from __future__ import annotations
-
 import time
 from contextlib import ExitStack, closing
 from random import Random

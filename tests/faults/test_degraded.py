@@ -1,7 +1,5 @@
 """A cluster stays available with slow, hung or rolled-back disks, or slow links."""
 
-from __future__ import annotations
-
 import re
 import shutil
 from random import Random

@@ -1,7 +1,5 @@
 """Histories through etcd's API are linearizable, and the checker finds anomalies."""
 
-from __future__ import annotations
-
 import sys
 from contextlib import ExitStack, closing
 from typing import TYPE_CHECKING

@@ -3,8 +3,6 @@ Tests of the fault injection itself: links behave as configured, disks fill up, 
 incorrect history is detected.
 """
 
-from __future__ import annotations
-
 import socket
 import sys
 import threading

@@ -1,7 +1,5 @@
 """Short runs with faults: about fifteen seconds each."""
 
-from __future__ import annotations
-
 import sys
 from typing import TYPE_CHECKING
 

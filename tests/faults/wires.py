@@ -22,8 +22,6 @@ A gate accepts a connection before it knows the caller, so a node never waits fo
 connection itself, only for the response to its Hello.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import struct

@@ -1,7 +1,5 @@
 """The long run; see :mod:`tests.fuzz`."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 import time

@@ -6,8 +6,6 @@ a valid response or an error that the link knows about. Anything that cannot be 
 response closes the connection.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from twisted.internet.defer import Deferred

@@ -4,8 +4,6 @@ Fuzzes the command-line parsers.
 Any arguments must run a node or a command, show help, or exit with a one-line error.
 """
 
-from __future__ import annotations
-
 import io
 from contextlib import redirect_stderr, redirect_stdout
 from random import Random

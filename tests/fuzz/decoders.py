@@ -7,8 +7,6 @@ that the value can be encoded. Damaged snapshot chunks are tested in
 :mod:`tests.kv.test_snapshot`.
 """
 
-from __future__ import annotations
-
 import json
 import tempfile
 from pathlib import Path

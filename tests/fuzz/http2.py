@@ -10,8 +10,6 @@ exceeds a cap on time or memory. It saves that input in ``CORPUS/failures``. To 
 the failure, pass the file's bytes to :func:`check`.
 """
 
-from __future__ import annotations
-
 import argparse
 import gc
 import sys

@@ -1,7 +1,5 @@
 """Changing bytes at random, and cutting them into chunks."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:

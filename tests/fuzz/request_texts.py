@@ -1,7 +1,5 @@
 """Random HTTP requests: mostly valid, with occasional errors."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from tests.web.wires import BODIES as USUAL_BODIES

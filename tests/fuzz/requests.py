@@ -6,8 +6,6 @@ turns: one for a real node that leads a cluster of one, and one for a server tha
 each request a random outcome.
 """
 
-from __future__ import annotations
-
 import json
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """The checks of the HTTP/2 fuzzer, without ``atheris``."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """A short run of every fuzzer, for each change. A failure reports its seed."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """A server that gives each request a random outcome."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from hraftd.interfaces import Applied

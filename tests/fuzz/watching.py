@@ -1,7 +1,5 @@
 """Checks for any input: no errors in the log, and no memory growth."""
 
-from __future__ import annotations
-
 import gc
 from contextlib import contextmanager
 from random import Random

@@ -1,7 +1,5 @@
 """Submits writes to gateways, so that they can share entries."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from twisted.python.failure import Failure

@@ -1,7 +1,5 @@
 """Puts a node into each condition, and sends it many requests at once."""
 
-from __future__ import annotations
-
 import re
 from random import Random
 from typing import TYPE_CHECKING, NamedTuple

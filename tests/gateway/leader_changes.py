@@ -1,7 +1,5 @@
 """Gateways whose leader can be frozen and woken."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from twisted.python.failure import Failure

@@ -4,8 +4,6 @@ Runs the scenarios of :mod:`tests.gateway.test_next_version`, and prints JSON.
 This module works only with the copy of hraftd that those tests create.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 from typing import Any

@@ -1,7 +1,5 @@
 """Every kind of request, and what it gets from a node in each condition."""
 
-from __future__ import annotations
-
 import re
 from functools import cache
 from itertools import count

@@ -5,8 +5,6 @@ The requests are those of :mod:`tests.gateway.test_availability`, which lists ev
 route. So a new route fails these tests until it has a line in :data:`LEAST_USER`.
 """
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -5,8 +5,6 @@ The routes, the methods and the obstacles come from the product, and the answers
 :data:`TABLE`. So a new one fails these tests until someone has decided its answers.
 """
 
-from __future__ import annotations
-
 import re
 import weakref
 from unittest.mock import patch

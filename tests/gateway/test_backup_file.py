@@ -1,7 +1,5 @@
 """The backup file format: only complete, undamaged backups are accepted."""
 
-from __future__ import annotations
-
 from hashlib import blake2b
 from itertools import pairwise
 

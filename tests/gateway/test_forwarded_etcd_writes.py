@@ -1,7 +1,5 @@
 """Forwarded etcd writes keep their own outcomes."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """How the gateway handles requests. For refusals, see tests/web/test_refusals.py."""
 
-from __future__ import annotations
-
 import pytest
 from attrs import evolve
 from twisted.internet.defer import CancelledError, Deferred

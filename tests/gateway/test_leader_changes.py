@@ -1,7 +1,5 @@
 """Requests that are in progress while a leader or its successor freezes."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import pytest

@@ -7,8 +7,6 @@ operations, a condition, an etcd request and a command, without touching the cod
 unchanged package, plays the old member.
 """
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """What a leader accepts when its quota or its disk is full."""
 
-from __future__ import annotations
-
 from functools import partial
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """Readiness and liveness: when a node can serve, and when it needs a restart."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """Read batching: concurrent reads share one confirmation request to the leader."""
 
-from __future__ import annotations
-
 from attrs import define, field
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.task import Clock

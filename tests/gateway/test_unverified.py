@@ -1,7 +1,5 @@
 """What a client can learn or cause before one of etcd's users has been verified."""
 
-from __future__ import annotations
-
 import re
 from functools import partial
 

@@ -1,7 +1,5 @@
 """New commands wait until all members support them; then old servers are kept out."""
 
-from __future__ import annotations
-
 from twisted.internet.defer import Deferred
 
 from hraftd.common.releases import BASELINE_VERSION, CURRENT, RELEASES, UNKNOWN

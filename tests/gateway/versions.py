@@ -1,7 +1,5 @@
 """A cluster whose members speak different versions."""
 
-from __future__ import annotations
-
 from hraftd.common.releases import PeerVersion
 from hraftd.node.gateway.gateway import Gateway
 from hraftd.node.gateway.writes import version_gate

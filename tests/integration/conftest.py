@@ -1,7 +1,5 @@
 """Fixtures that start nodes, and show their logs when a test fails."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 import pytest

@@ -6,8 +6,6 @@ the others by name. Everything lives in the test's own namespaces and disappears
 them.
 """
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from contextlib import suppress

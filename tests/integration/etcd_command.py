@@ -1,7 +1,5 @@
 """Runs members with ``hraftd-etcd``, and operates them as etcd's manual says."""
 
-from __future__ import annotations
-
 import json
 import re
 import ssl

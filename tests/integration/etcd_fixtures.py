@@ -1,7 +1,5 @@
 """Fixtures that run etcd beside hraftd."""
 
-from __future__ import annotations
-
 import shutil
 from contextlib import closing, suppress
 from random import Random

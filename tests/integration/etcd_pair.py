@@ -1,7 +1,5 @@
 """Sends the same requests to etcd and to hraftd, and compares the responses."""
 
-from __future__ import annotations
-
 import json
 from contextlib import ExitStack, closing
 from http.client import HTTPConnection

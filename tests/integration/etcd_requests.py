@@ -5,8 +5,6 @@ The generator avoids only the differences from etcd that ``docs/reference/etcd.r
 lists.
 """
 
-from __future__ import annotations
-
 from base64 import b64decode, b64encode, encodebytes
 from enum import Enum
 from itertools import permutations

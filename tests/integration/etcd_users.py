@@ -1,7 +1,5 @@
 """Real nodes of ``hraftd-etcd`` without TLS, whose users are managed through JSON."""
 
-from __future__ import annotations
-
 import json
 from contextlib import closing, suppress
 from http.client import HTTPConnection, HTTPException

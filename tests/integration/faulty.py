@@ -3,8 +3,6 @@ Nodes in unusual conditions: with an injected fault, as process 1 (as in a conta
 or with a log that goes to a pipe or a terminal.
 """
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

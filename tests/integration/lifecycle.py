@@ -1,7 +1,5 @@
 """Steps for the tests that start, stop and recover nodes."""
 
-from __future__ import annotations
-
 import json
 import sys
 import time

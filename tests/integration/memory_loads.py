@@ -1,7 +1,5 @@
 """Loads that fill what a node holds in memory, and a record of the nodes' peaks."""
 
-from __future__ import annotations
-
 import json
 import re
 import socket

@@ -1,7 +1,5 @@
 """Members with etcd's flags that run different releases."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """Runs programs that were written for etcd's gRPC API, and kills the leader."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """Nodes that run a released version, and the steps of a rolling upgrade."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Secure clusters, and clients that speak TLS wherever a node does."""
 
-from __future__ import annotations
-
 import socket
 import ssl
 import sys

@@ -1,7 +1,5 @@
 """A terminal that runs the commands of a documentation page in order."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

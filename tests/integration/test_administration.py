@@ -1,7 +1,5 @@
 """Administration of real nodes: users, backups, options and moving a member."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

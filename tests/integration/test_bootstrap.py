@@ -1,7 +1,5 @@
 """Nodes started with ``--expect 3`` acknowledge nothing until all three vote."""
 
-from __future__ import annotations
-
 import shutil
 import sys
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """Certificates in the long run: public ones, a new authority, wrong clocks."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import shutil

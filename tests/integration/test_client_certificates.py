@@ -1,7 +1,5 @@
 """A user's client certificate at real nodes, of this version and the previous one."""
 
-from __future__ import annotations
-
 import socket
 import ssl
 import sys

@@ -5,8 +5,6 @@ Neither Docker nor Kubernetes is needed, because :class:`Runtime` emulates their
 commands. Like them, it never retries, so the README has to say when to wait.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

@@ -4,8 +4,6 @@ What a cluster does with too few nodes.
 :mod:`tests.faults` kills nodes while clients write.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import pytest

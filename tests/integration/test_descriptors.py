@@ -1,7 +1,5 @@
 """A node with few file descriptors, and clients that try to use them all."""
 
-from __future__ import annotations
-
 import socket
 import sys
 from contextlib import ExitStack

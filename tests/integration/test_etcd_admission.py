@@ -1,7 +1,5 @@
 """Who may become a member of a real cluster that has etcd's users."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

@@ -1,7 +1,5 @@
 """Keys that are mirrored the way APISIX mirrors its routes survive every failure."""
 
-from __future__ import annotations
-
 import json
 from contextlib import closing, suppress
 from http.client import HTTPConnection, HTTPException

@@ -1,7 +1,5 @@
 """Clients written for etcd's JSON API work with hraftd unchanged."""
 
-from __future__ import annotations
-
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """Real nodes that ``hraftd-etcd`` has started, with and without certificates."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -5,8 +5,6 @@ etcd and hraftd get the same requests, and give the same answers and watch event
 seeds.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from random import Random
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """etcd and hraftd give the same answers to reads of more than 8 MiB."""
 
-from __future__ import annotations
-
 import json
 from contextlib import closing
 from random import Random

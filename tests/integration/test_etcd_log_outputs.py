@@ -1,7 +1,5 @@
 """``hraftd-etcd`` writes its log to several destinations."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """A cluster of ``hraftd-etcd`` whose members are managed with etcdctl alone."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from concurrent.futures import ThreadPoolExecutor

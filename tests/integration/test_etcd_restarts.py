@@ -1,7 +1,5 @@
 """Watches that resume after a restart, side by side with etcd."""
 
-from __future__ import annotations
-
 import json
 from contextlib import closing, contextmanager, suppress
 from random import Random

@@ -1,7 +1,5 @@
 """Locks, elections and the descriptions of a cluster, side by side with etcd."""
 
-from __future__ import annotations
-
 import json
 from contextlib import closing
 from http.client import HTTPConnection

@@ -1,7 +1,5 @@
 """Clients of etcd's API keep working during a rolling upgrade."""
 
-from __future__ import annotations
-
 import sys
 import time
 from contextlib import ExitStack, closing

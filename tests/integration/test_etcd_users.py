@@ -1,7 +1,5 @@
 """etcd's users on real nodes, and beside a real etcd."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """A burst of expensive requests does not starve a client with a cheap one."""
 
-from __future__ import annotations
-
 import select
 import socket
 import ssl

@@ -4,8 +4,6 @@ An operator gets a message, does just what it says, and ends with a healthy clus
 The simulator's operator does the same with the messages of a botched recovery.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -4,8 +4,6 @@ The examples for Django, FastAPI and Celery, with warnings as errors.
 Each runs in a project outside the checkout, on three nodes whose leader is killed.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

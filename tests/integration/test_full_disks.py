@@ -1,7 +1,5 @@
 """A cluster with full disks still starts, and accepts deletes to free space."""
 
-from __future__ import annotations
-
 import re
 from contextlib import ExitStack, closing, contextmanager, suppress
 from itertools import count

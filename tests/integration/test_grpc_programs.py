@@ -1,7 +1,5 @@
 """etcdctl and CoreDNS work with hraftd unchanged, even when the leader is killed."""
 
-from __future__ import annotations
-
 import json
 import signal
 import socket

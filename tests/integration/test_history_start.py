@@ -1,7 +1,5 @@
 """The previous release and this one each take over after the other's import."""
 
-from __future__ import annotations
-
 import json
 from base64 import b64encode
 from contextlib import closing

@@ -1,7 +1,5 @@
 """An editable installation, in which Twisted has to find the plugin."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """How nodes join a cluster, and when they are refused."""
 
-from __future__ import annotations
-
 import shutil
 from typing import TYPE_CHECKING
 

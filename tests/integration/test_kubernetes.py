@@ -4,8 +4,6 @@ kube-apiserver keeps its objects in a secure cluster, using a client certificate
 With Kubernetes' controllers, it also runs the manifest and the script in ``conf/``.
 """
 
-from __future__ import annotations
-
 import json
 import ssl
 from contextlib import closing, contextmanager, suppress

@@ -1,7 +1,5 @@
 """A blocked log does not stall a node, and log files can be rotated."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

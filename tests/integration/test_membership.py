@@ -1,7 +1,5 @@
 """A cluster that grows, shrinks and changes its leader while clients write."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.faults.clients import ONE_ELECTION, Clients

@@ -1,7 +1,5 @@
 """Nodes stay within their planned memory, however old they are and however they end."""
 
-from __future__ import annotations
-
 import re
 import sys
 from contextlib import contextmanager

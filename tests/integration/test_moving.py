@@ -1,7 +1,5 @@
 """Nodes that come back at other addresses, and nodes that claim another's place."""
 
-from __future__ import annotations
-
 import shutil
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """Clients keep working when a lost cluster is replaced by a new one."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from functools import partial
 from io import BytesIO

@@ -6,8 +6,6 @@ Content-Type and JSON of each response must match the document. The requests dep
 the document alone, so a route is tested as soon as it is documented.
 """
 
-from __future__ import annotations
-
 import json
 import time
 from importlib.util import find_spec

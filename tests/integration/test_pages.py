@@ -4,8 +4,6 @@ Every command in the documentation works, and prints the output that is shown.
 Each page, and each section of the pages for operators, runs in a fresh folder.
 """
 
-from __future__ import annotations
-
 import re
 import runpy
 import shutil

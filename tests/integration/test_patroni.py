@@ -4,8 +4,6 @@ Patroni, unchanged, keeps PostgreSQL available on a secure cluster of three node
 There must never be two PostgreSQL primaries, whatever happens to the nodes.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -1,7 +1,5 @@
 """The settings for proxies and Prometheus, on a healthy cluster."""
 
-from __future__ import annotations
-
 import json
 import re
 import sys

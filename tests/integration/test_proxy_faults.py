@@ -5,8 +5,6 @@ Every write claims a key of its own, on condition that the key is missing. So a 
 condition can only mean that the proxy has repeated the write.
 """
 
-from __future__ import annotations
-
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager, suppress

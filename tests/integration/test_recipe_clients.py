@@ -1,7 +1,5 @@
 """Each recipe of ``docs/reference/recipes.rst``, with each client that it is for."""
 
-from __future__ import annotations
-
 import re
 import sys
 from contextlib import ExitStack, contextmanager

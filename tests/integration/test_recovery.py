@@ -1,7 +1,5 @@
 """Recovery after the majority is lost, or after all addresses have changed."""
 
-from __future__ import annotations
-
 import shutil
 import sys
 from typing import TYPE_CHECKING

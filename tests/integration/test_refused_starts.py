@@ -1,7 +1,5 @@
 """A node that cannot start says why in one line, and exits with status 1."""
 
-from __future__ import annotations
-
 import sqlite3
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The guide's steps move the data of a real etcd into a new cluster, and back."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

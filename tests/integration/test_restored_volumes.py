@@ -1,7 +1,5 @@
 """``hraftd recover`` compares a restored volume with real, secure members."""
 
-from __future__ import annotations
-
 import shutil
 from typing import TYPE_CHECKING
 

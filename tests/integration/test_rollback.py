@@ -1,7 +1,5 @@
 """An upgrade from the previous release is undone by a rolling restart in place."""
 
-from __future__ import annotations
-
 import json
 import os
 import ssl

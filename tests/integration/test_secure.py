@@ -1,7 +1,5 @@
 """A secure cluster in production: hardened, monitored, with its own authority."""
 
-from __future__ import annotations
-
 import ctypes
 import json
 import os

@@ -1,7 +1,5 @@
 """Turning security on and off again while clients keep working."""
 
-from __future__ import annotations
-
 import socket
 import sys
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """Signals that operators, terminals and supervisors send to real nodes."""
 
-from __future__ import annotations
-
 import os
 import re
 import signal

@@ -1,7 +1,5 @@
 """A node that is starting never serves long-outdated data."""
 
-from __future__ import annotations
-
 import subprocess
 from threading import Thread
 from typing import TYPE_CHECKING

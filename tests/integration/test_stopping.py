@@ -5,8 +5,6 @@ The obstacles in these tests outlast every deadline, so a node that exits has no
 for them. ``tests/cli/test_stop_timeout.py`` checks the five seconds on a virtual clock.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import socket

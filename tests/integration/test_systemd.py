@@ -5,8 +5,6 @@ The commands run in one container that has the addresses of three machines. Its 
 are those of the host, under an in-memory overlay that disappears with the test.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

@@ -1,7 +1,5 @@
 """Rolling upgrades from the previous release while clients keep working."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

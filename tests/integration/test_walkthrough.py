@@ -4,8 +4,6 @@ The walkthrough of the original hraftd, as its users type it.
 These are test cases, so that trial runs them as well as pytest.
 """
 
-from __future__ import annotations
-
 import socket
 import sys
 import tempfile

@@ -1,7 +1,5 @@
 """Watching keys on real nodes, with curl and from a program."""
 
-from __future__ import annotations
-
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing

@@ -10,8 +10,6 @@ sleeping. A busy node therefore serves only a tenth of its usual requests, and m
 late for an election. That is caused by libfaketime's overhead, not by the jumps.
 """
 
-from __future__ import annotations
-
 import glob
 import os
 from typing import TYPE_CHECKING, Final

@@ -7,8 +7,6 @@ keys that they do not watch, the time to notify all of them, and the cost of kee
 them connected. It needs two open files per watcher; see ``ulimit -n``.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import selectors

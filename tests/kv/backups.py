@@ -1,7 +1,5 @@
 """Backups, and the time at which they are restored."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 
 from hraftd.common.tuning import DEFAULT_TUNING, Tuning

@@ -1,7 +1,5 @@
 """Examples and generators of the store's commands."""
 
-from __future__ import annotations
-
 import struct
 from random import Random
 from typing import TYPE_CHECKING

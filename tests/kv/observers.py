@@ -1,7 +1,5 @@
 """A store and a watcher that record what happens to them."""
 
-from __future__ import annotations
-
 from attrs import define, field
 
 from hraftd.node.kv.codec import encode_command

@@ -1,7 +1,5 @@
 """Helpers shared by the tests of the store."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, get_args
 
 import msgspec

@@ -3,8 +3,6 @@ Batches: their encoding, their effect, and how they affect idempotency keys and
 snapshots.
 """
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 from hypothesis import given, settings

@@ -1,7 +1,5 @@
 """The checksums that replicas compare."""
 
-from __future__ import annotations
-
 from random import Random
 from zlib import crc32
 

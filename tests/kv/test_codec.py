@@ -1,7 +1,5 @@
 """The encoding of commands: every node applies exactly what the client asked for."""
 
-from __future__ import annotations
-
 import struct
 
 import pytest

@@ -1,7 +1,5 @@
 """Every command and part is declared, and a command's properties follow from them."""
 
-from __future__ import annotations
-
 from typing import get_args, get_type_hints
 
 import pytest

@@ -1,7 +1,5 @@
 """The estimate of a command's growth, compared with what applying it does."""
 
-from __future__ import annotations
-
 from collections import deque
 from contextlib import suppress
 from random import Random

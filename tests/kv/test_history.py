@@ -1,7 +1,5 @@
 """A store's recent changes, and the watchers that are notified of them."""
 
-from __future__ import annotations
-
 from math import inf
 from random import Random
 from unittest.mock import Mock

@@ -1,7 +1,5 @@
 """Idempotent writes are applied once, whatever happens between retries."""
 
-from __future__ import annotations
-
 import gc
 
 import pytest

@@ -1,7 +1,5 @@
 """The index from which a cluster continues after a recovery or a restore."""
 
-from __future__ import annotations
-
 import re
 from datetime import UTC, datetime
 

@@ -1,7 +1,5 @@
 """Long commands have the same effect when applied in steps, and appear atomically."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import pytest

@@ -1,7 +1,5 @@
 """The store's memory follows the keys that it has now, whatever it had before."""
 
-from __future__ import annotations
-
 import sys
 from random import Random
 from typing import TYPE_CHECKING

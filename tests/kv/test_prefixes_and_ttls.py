@@ -4,8 +4,6 @@ Deleting a prefix, and keeping or changing a TTL.
 The model in ``test_store.py`` checks their effects on keys and deadlines.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from hraftd.common.encoding.entries import CodecError

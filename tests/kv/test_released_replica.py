@@ -1,7 +1,5 @@
 """The store applies random commands exactly as the previous release does."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

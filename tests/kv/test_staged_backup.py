@@ -1,7 +1,5 @@
 """A backup arrives chunk by chunk, and takes effect atomically or not at all."""
 
-from __future__ import annotations
-
 import pytest
 
 from hraftd.common.tuning import SharedTuning, Tuning

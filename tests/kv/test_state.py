@@ -1,7 +1,5 @@
 """Transactions and conditional writes: their effects and their results."""
 
-from __future__ import annotations
-
 import pytest
 
 from hraftd.common.encoding.entries import CodecError

@@ -3,8 +3,6 @@ The key-value store: commands change it, a snapshot freezes it, and a restore re
 it. None of these blocks for long.
 """
 
-from __future__ import annotations
-
 import gc
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """TTLs: how keys expire, and how restores and retries affect them."""
 
-from __future__ import annotations
-
 import tracemalloc
 from time import perf_counter
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """The weight of each kind of command."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """The work that a write does depends on its own size, not on the size of the store."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import pytest

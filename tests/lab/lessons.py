@@ -1,7 +1,5 @@
 """Synthetic lessons in the laboratory, with events at the rates of real nodes."""
 
-from __future__ import annotations
-
 import json
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """The disk of a node in ``hraftd dev``, which can be slow or hung."""
 
-from __future__ import annotations
-
 import time
 from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING

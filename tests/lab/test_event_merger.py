@@ -1,7 +1,5 @@
 """Merging the reports of several nodes into one timeline."""
 
-from __future__ import annotations
-
 from hraftd.lab.event_merger import REORDER_DELAY, EventMerger
 
 VOTE = {"from": "a", "to": "b", "what": "vote", "term": 2, "words": "vote?"}

@@ -1,7 +1,5 @@
 """Links between nodes that can be cut or slowed down."""
 
-from __future__ import annotations
-
 import os
 import threading
 from typing import TYPE_CHECKING

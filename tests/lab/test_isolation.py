@@ -1,7 +1,5 @@
 """Ordinary nodes contain no laboratory code."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

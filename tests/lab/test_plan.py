@@ -1,7 +1,5 @@
 """Which nodes ``hraftd dev`` starts, and on which ports."""
 
-from __future__ import annotations
-
 import socket
 from contextlib import closing
 from typing import TYPE_CHECKING

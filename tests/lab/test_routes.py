@@ -1,7 +1,5 @@
 """The laboratory's HTTP interface, with real processes and without a browser."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """What the laboratory remembers of a session, and what it drops."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 
 import pytest

@@ -6,8 +6,6 @@ The status is 1 if a mutant survives. ``--write`` saves the results in ``found.t
 faster while that schedule still finds it.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import sys

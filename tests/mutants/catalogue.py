@@ -7,8 +7,6 @@ if the code changes, a test reports that the catalogue is out of date.
 :mod:`tests.mutants.planting` plants the bugs and searches for them.
 """
 
-from __future__ import annotations
-
 from tests.mutants.mutant import Mutant
 from tests.mutants.races import RACE_MUTANTS
 from tests.mutants.whole import WHOLE_MUTANTS

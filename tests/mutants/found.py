@@ -5,8 +5,6 @@ How many schedules it took to find each mutant.
 failed, how many schedules were run until then, and what was wrong.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from attrs import frozen

@@ -1,7 +1,5 @@
 """Bugs that need the rough cases of a law in ``tests/laws``, which must detect them."""
 
-from __future__ import annotations
-
 from tests.mutants.mutant import Mutant
 
 LAW_MUTANTS = (

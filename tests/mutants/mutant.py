@@ -1,7 +1,5 @@
 """The description of one bug to plant."""
 
-from __future__ import annotations
-
 from attrs import frozen
 
 

@@ -6,8 +6,6 @@ Each bug is planted in a separate process, which imports the module through
 modified.
 """
 
-from __future__ import annotations
-
 import gc
 import json
 import re

@@ -1,7 +1,5 @@
 """Bugs that show only while a message, a request or a save is on its way."""
 
-from __future__ import annotations
-
 from tests.mutants.mutant import Mutant
 
 _LEASES = "tests.server.test_lease_races"

@@ -4,8 +4,6 @@ The catalogue matches the code, and planting works.
 Checking that every mutant is found takes minutes; run ``python -m tests.mutants``.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from tests.mutants.catalogue import MUTANTS, Mutant

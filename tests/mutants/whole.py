@@ -1,7 +1,5 @@
 """Bugs in the layers around the Raft core, which ``--whole`` has to find."""
 
-from __future__ import annotations
-
 from tests.mutants.mutant import Mutant
 
 

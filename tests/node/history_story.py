@@ -1,7 +1,5 @@
 """Clients and an operator who restores, recovers and imports their cluster."""
 
-from __future__ import annotations
-
 import re
 import shutil
 from base64 import b64decode, b64encode

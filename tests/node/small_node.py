@@ -1,7 +1,5 @@
 """An in-memory node whose tables fill up quickly."""
 
-from __future__ import annotations
-
 import json
 from random import Random
 from typing import Any

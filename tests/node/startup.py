@@ -1,7 +1,5 @@
 """Settings and a reactor with which a test can start a node by hand."""
 
-from __future__ import annotations
-
 from collections import deque
 from threading import Event
 from typing import TYPE_CHECKING, Any

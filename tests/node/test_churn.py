@@ -5,8 +5,6 @@ Each test sends ten times as much as the tables hold, and measures all that stay
 reachable. A new table is thus covered as soon as one of these workloads fills it.
 """
 
-from __future__ import annotations
-
 import json
 from typing import TYPE_CHECKING
 

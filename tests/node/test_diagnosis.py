@@ -5,8 +5,6 @@ The order protects data. For example, a node that is told that it was removed re
 with an empty directory, so it must first be told if it has writes that the others lack.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from itertools import combinations
 from random import Random

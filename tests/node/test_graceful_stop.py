@@ -1,7 +1,5 @@
 """A node that stops hands over, and waits a limited time for its last writes."""
 
-from __future__ import annotations
-
 from unittest.mock import AsyncMock, Mock
 
 import pytest

@@ -1,7 +1,5 @@
 """A pid file is stale only if no running ``twistd`` could have written it."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Replacing the membership of a stopped node while keeping its data."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

@@ -1,7 +1,5 @@
 """A follower that redirects writes waits out a transfer, but not an outage."""
 
-from __future__ import annotations
-
 import pytest
 
 from hraftd.node.gateway.forwarding import OnFollower

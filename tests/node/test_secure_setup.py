@@ -1,7 +1,5 @@
 """What ``--secure`` adds to a node: startup checks, warnings and metrics."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

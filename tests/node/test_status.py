@@ -1,7 +1,5 @@
 """A status survives the trip through JSON, and anything can be read as a status."""
 
-from __future__ import annotations
-
 import json
 from typing import Any, get_args, get_origin
 

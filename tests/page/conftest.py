@@ -1,7 +1,5 @@
 """Fixtures for a browser, and for pages that must log no errors."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from itertools import cycle

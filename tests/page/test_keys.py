@@ -1,7 +1,5 @@
 """Listing and editing keys on the page of a real node."""
 
-from __future__ import annotations
-
 import subprocess
 from random import Random
 from typing import TYPE_CHECKING, Any

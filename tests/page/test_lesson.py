@@ -1,7 +1,5 @@
 """A long lesson in the laboratory, made of synthetic events."""
 
-from __future__ import annotations
-
 import re
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from threading import Event, Thread

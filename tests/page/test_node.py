@@ -1,7 +1,5 @@
 """Using the web page of a real node."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

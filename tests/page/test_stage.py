@@ -1,7 +1,5 @@
 """The stage, playing a simulator history from a file."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 import pytest

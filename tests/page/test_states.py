@@ -1,7 +1,5 @@
 """Each state of a node's page, driven by mocked reports."""
 
-from __future__ import annotations
-
 import json
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """The tour of the laboratory, with real processes."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """Tests of the connections between servers, and their helpers."""
 
-from __future__ import annotations
-
 import gc
 from random import Random
 from typing import TYPE_CHECKING, Any

@@ -1,7 +1,5 @@
 """A server that listens for its peers, and the requests that they send."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from twisted.internet.address import IPv4Address

@@ -1,7 +1,5 @@
 """Encoding and decoding of AMP argument types."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The stream of AMP boxes, in isolation."""
 
-from __future__ import annotations
-
 from errno import EINVAL
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """Encoding and decoding of the client requests that are forwarded to the leader."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

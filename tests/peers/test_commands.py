@@ -1,7 +1,5 @@
 """Encoding and decoding of the Commands between servers."""
 
-from __future__ import annotations
-
 import pytest
 from twisted.protocols import amp
 

@@ -1,7 +1,5 @@
 """Peers with TLS: which servers get linked, and what the others are told."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Forwarding client requests to the leader, from one end of a link to the other."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Outgoing links to other servers: opening them, keeping them open, closing them."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from attrs import evolve

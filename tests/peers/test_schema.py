@@ -1,7 +1,5 @@
 """The fast AMP encoder and decoder give the same results as Twisted's."""
 
-from __future__ import annotations
-
 import sys
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """Both sides of a connection on the real reactor, over loopback."""
 
-from __future__ import annotations
-
 import socket
 from typing import TYPE_CHECKING, Any
 

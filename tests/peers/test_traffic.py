@@ -1,7 +1,5 @@
 """The links count each peer's bytes, failures and round trips."""
 
-from __future__ import annotations
-
 from twisted.internet.defer import Deferred
 
 from hraftd.raft.messages import Call

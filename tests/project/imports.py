@@ -1,7 +1,5 @@
 """Finds the project's modules, and what each of them imports."""
 
-from __future__ import annotations
-
 import ast
 from configparser import ConfigParser
 from functools import cache

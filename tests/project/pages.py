@@ -6,8 +6,6 @@ also shows the output of each command; otherwise each line is a command. A numbe
 comment after a command is its exit status or HTTP status.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 from pathlib import Path

@@ -9,8 +9,6 @@ The tests replay the scrapes 15 seconds apart, so that a minute of work stands f
 hour.
 """
 
-from __future__ import annotations
-
 import json
 import lzma
 import socket

@@ -1,7 +1,5 @@
 """The excerpts, functions and exercises of "Raft in an afternoon" match the code."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import shutil

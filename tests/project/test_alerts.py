@@ -6,8 +6,6 @@ real clusters (:mod:`tests.project.record_metrics`), and on invented ones.
 ``tests/web/test_metrics.py`` checks that the metrics exist.
 """
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

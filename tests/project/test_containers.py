@@ -1,7 +1,5 @@
 """The container samples in ``conf/`` use options that hraftd accepts."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import subprocess

@@ -5,8 +5,6 @@ File names, options, routes, log lines and messages are looked up here; the comm
 run in :mod:`tests.integration.test_pages`.
 """
 
-from __future__ import annotations
-
 import ast
 import re
 from functools import cache

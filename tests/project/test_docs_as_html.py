@@ -5,8 +5,6 @@ These tests are skipped without Sphinx and its theme, which ``pip install ".[doc
 installs.
 """
 
-from __future__ import annotations
-
 import inspect
 import re
 import shutil

@@ -1,7 +1,5 @@
 """The tests' README cites checks for every guarantee, and those checks exist."""
 
-from __future__ import annotations
-
 import re
 
 from tests.project.pages import literals, sections, text_of

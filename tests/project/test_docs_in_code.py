@@ -5,8 +5,6 @@ Sphinx turns these references into links to source lines; see
 :mod:`tests.project.test_docs_as_html`. The tests here need only the text.
 """
 
-from __future__ import annotations
-
 import re
 
 import pytest

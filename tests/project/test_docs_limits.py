@@ -1,7 +1,5 @@
 """The manual's table of limits agrees with the code."""
 
-from __future__ import annotations
-
 import re
 
 from hraftd.cli.config_files import properties_format, toml_format, tree

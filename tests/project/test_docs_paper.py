@@ -4,8 +4,6 @@ The paper-to-code map covers every rule, and every section that the code cites.
 :mod:`tests.project.test_docs_in_code` checks that its code references exist.
 """
 
-from __future__ import annotations
-
 import re
 from functools import cache
 

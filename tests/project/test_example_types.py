@@ -6,8 +6,6 @@ So this test first gives their parameters the types that a reader would pass, an
 an example that takes a client once for each of the three clients.
 """
 
-from __future__ import annotations
-
 import ast
 import re
 import subprocess

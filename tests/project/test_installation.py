@@ -1,7 +1,5 @@
 """The README's commands work on each supported machine, or say why they cannot."""
 
-from __future__ import annotations
-
 import ast
 import re
 import runpy

@@ -6,8 +6,6 @@ with one stale answer. Last come small arbitrary histories, on which it must agr
 a brute-force checker.
 """
 
-from __future__ import annotations
-
 import math
 import random
 from itertools import combinations, permutations

@@ -1,7 +1,5 @@
 """The contents of the sdist, the wheel and the systemd unit."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import shutil

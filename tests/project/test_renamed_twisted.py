@@ -1,7 +1,5 @@
 """If Twisted renames its private names, hraftd still works, or says what is lost."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

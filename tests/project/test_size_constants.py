@@ -4,8 +4,6 @@ A size threshold is part of the tuning, so that the simulator runs on both sides
 Any other whole number that the server, the gateway or the store names needs a reason.
 """
 
-from __future__ import annotations
-
 import ast
 import re
 from importlib import import_module

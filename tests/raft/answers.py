@@ -6,8 +6,6 @@ These helpers are for tests that run a single
 everything or do not respond.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from hraftd.raft.messages import (

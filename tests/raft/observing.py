@@ -1,7 +1,5 @@
 """Servers that tests corrupt by hand, and the observer that watches them."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import pytest

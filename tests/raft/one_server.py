@@ -4,8 +4,6 @@ A single server without a network. The test drives its clock, disk and peers.
 Server ids are single letters, and logs are rows of terms, as in the paper's figures.
 """
 
-from __future__ import annotations
-
 from random import Random
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """Snapshots with dummy content."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from attrs import evolve

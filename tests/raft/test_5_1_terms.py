@@ -1,7 +1,5 @@
 """Raft 5.1: terms, the logical clock that lets servers detect stale information."""
 
-from __future__ import annotations
-
 import pytest
 
 from hraftd.raft.leader import Leader

@@ -1,7 +1,5 @@
 """Raft 5.2: leader election."""
 
-from __future__ import annotations
-
 import pytest
 
 from hraftd.raft.consensus import ConsensusModule

@@ -1,7 +1,5 @@
 """Raft 5.3: log replication."""
 
-from __future__ import annotations
-
 import pytest
 
 from hraftd.raft.consensus import ConsensusModule

@@ -1,7 +1,5 @@
 """Raft 5.4: which servers may become leader, and which entries count as committed."""
 
-from __future__ import annotations
-
 import pytest
 
 from hraftd.raft.messages import AppendEntriesResponse, RequestVote, RequestVoteResponse

@@ -1,7 +1,5 @@
 """Raft 5.5: follower and candidate crashes, and what must be on disk beforehand."""
 
-from __future__ import annotations
-
 from hraftd.raft.messages import HardState, RequestVote, RequestVoteResponse
 from tests.raft.one_server import save, server
 

@@ -1,7 +1,5 @@
 """Raft 5.6 and dissertation 6.2: timing and availability."""
 
-from __future__ import annotations
-
 import pytest
 
 from hraftd.raft.messages import RequestVoteResponse

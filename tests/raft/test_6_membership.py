@@ -5,8 +5,6 @@ These tests cover adding and moving servers, and granting and revoking votes. Re
 covered in ``test_diss_4_2_removal.py``.
 """
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -5,8 +5,6 @@ Each test runs a single leader and plays the part of its peers and its disk. Com
 transfers are in ``tests/scenarios``.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import pytest

@@ -5,8 +5,6 @@ Each test runs a single server and plays the part of its peers. Complete transfe
 in ``tests/scenarios``.
 """
 
-from __future__ import annotations
-
 from itertools import islice
 
 import pytest

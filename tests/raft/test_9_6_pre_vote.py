@@ -5,8 +5,6 @@ A server that was away, cannot receive messages, or cannot win does not disrupt 
 cluster.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from hraftd.raft.messages import (

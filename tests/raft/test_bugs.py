@@ -1,7 +1,5 @@
 """The table in ``bugs.rst`` is accurate."""
 
-from __future__ import annotations
-
 import ast
 import re
 from functools import cache

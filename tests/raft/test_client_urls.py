@@ -1,7 +1,5 @@
 """Members with etcd's client URLs: they may share one, or have none yet."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

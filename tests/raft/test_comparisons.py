@@ -1,7 +1,5 @@
 """Which requests carry the driver's round of comparing states."""
 
-from __future__ import annotations
-
 from hraftd.raft.messages import Comparison
 from tests.raft.answers import accept, beat, leading
 from tests.raft.one_server import save

@@ -1,7 +1,5 @@
 """Cluster membership and majorities."""
 
-from __future__ import annotations
-
 import pytest
 from attrs import evolve
 

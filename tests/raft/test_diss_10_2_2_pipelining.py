@@ -6,8 +6,6 @@ follower rejects a request whose predecessor is missing, and the leader then bac
 where the logs agree.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from hraftd.raft.leader import Leader

@@ -6,8 +6,6 @@ immediately. The other servers vote even though the leader is alive, but only be
 the candidate says that the leader asked for the election (4.2.3).
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import pytest

@@ -5,8 +5,6 @@ A leader that removes itself manages a cluster that it does not belong to until 
 removal is committed. A removed server has to be told, or it keeps campaigning forever.
 """
 
-from __future__ import annotations
-
 from random import Random
 from typing import TYPE_CHECKING
 

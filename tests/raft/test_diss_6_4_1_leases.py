@@ -6,8 +6,6 @@ other server become leader, whatever happens to it. The lease itself is tested i
 ``tests/server/test_leases.py``.
 """
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

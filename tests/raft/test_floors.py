@@ -1,7 +1,5 @@
 """The algorithm's part in keeping an old data directory from voting."""
 
-from __future__ import annotations
-
 import pytest
 
 from hraftd.raft.configuration import Configuration, Suffrage

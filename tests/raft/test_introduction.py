@@ -1,7 +1,5 @@
 """The introduction to Raft, which is the docstring of :mod:`hraftd.raft`."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from textwrap import dedent

@@ -5,8 +5,6 @@ Each test corrupts one server of a group by hand. Checks over whole histories ar
 in :mod:`tests.raft.test_observer` and :mod:`tests.raft.test_observer_snapshots`.
 """
 
-from __future__ import annotations
-
 from hraftd.raft.invariants import check_group
 from hraftd.raft.leader import Leader
 from hraftd.raft.messages import Entry

@@ -1,7 +1,5 @@
 """Members are judged by their progress, not just by whether they respond."""
 
-from __future__ import annotations
-
 from hraftd.raft.lag import MAX_MARKS, Lag
 from hraftd.raft.messages import AppendEntries, AppendEntriesResponse
 from tests.raft.answers import accept, beat, fail, leading, only, respond_until_idle

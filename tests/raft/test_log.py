@@ -1,7 +1,5 @@
 """The log of one server: Raft 5.3, 5.4.1, 7."""
 
-from __future__ import annotations
-
 import pytest
 
 from hraftd.raft.configuration import Configuration

@@ -1,7 +1,5 @@
 """The log compared with a simple model, on randomly generated inputs."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st

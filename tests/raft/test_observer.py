@@ -5,8 +5,6 @@ Each test corrupts a server by hand, or shows the observer something that no cor
 server does.
 """
 
-from __future__ import annotations
-
 import pytest
 from attrs import evolve
 

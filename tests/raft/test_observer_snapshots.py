@@ -1,7 +1,5 @@
 """The observer detects violations that involve snapshots, memory and reads."""
 
-from __future__ import annotations
-
 import pytest
 from attrs import evolve
 

@@ -5,8 +5,6 @@ Other modules read the state, and call the methods of ``ConsensusModule``. This 
 checked in their source, where the core is always called ``core`` or ``consensus``.
 """
 
-from __future__ import annotations
-
 import ast
 from pathlib import Path
 

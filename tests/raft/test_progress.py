@@ -1,7 +1,5 @@
 """The states of replication to one follower, and the events that change them."""
 
-from __future__ import annotations
-
 from hraftd.raft.catch_up import CatchUp
 from hraftd.raft.log import Log
 from hraftd.raft.messages import AppendEntries, AppendEntriesResponse, Call

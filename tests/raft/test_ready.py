@@ -5,8 +5,6 @@ These tests cover what has to wait for the disk, what does not, and what an ackn
 write means once the log has changed (Raft figure 2; dissertation 3.8 and 10.2.1).
 """
 
-from __future__ import annotations
-
 import pytest
 from attrs import evolve
 

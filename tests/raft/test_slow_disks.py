@@ -1,7 +1,5 @@
 """What the algorithm does when a disk is not much faster than its timeouts (5.6)."""
 
-from __future__ import annotations
-
 from hraftd.raft.log import ENTRY_OVERHEAD
 from hraftd.raft.messages import AppendEntries, RequestVote
 from hraftd.raft.ready import Timing

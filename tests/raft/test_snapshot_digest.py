@@ -1,7 +1,5 @@
 """The digest of a snapshot's content."""
 
-from __future__ import annotations
-
 from hashlib import blake2b
 
 import pytest

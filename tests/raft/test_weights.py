@@ -1,7 +1,5 @@
 """The weights of a log's entries, against sums over a plain list."""
 
-from __future__ import annotations
-
 from random import Random
 
 from hraftd.raft.configuration import Configuration

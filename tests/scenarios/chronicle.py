@@ -4,8 +4,6 @@ A readable record of what happened in a cluster.
 An entry is written as index and term: ``3t2`` is entry 3, made in term 2.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from attrs import Factory, define

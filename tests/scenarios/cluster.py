@@ -6,8 +6,6 @@ arrive in :meth:`ScriptedGroup.deliver`. Events are recorded in
 :attr:`ScriptedGroup.chronicle`.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from attrs import evolve

@@ -67,8 +67,6 @@ If a server refuses something, the result is ``refused`` with the reason.
 omits everything. In messages, ``3t2`` is entry 3, created in term 2.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 from unittest.mock import patch
 

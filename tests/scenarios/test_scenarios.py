@@ -1,7 +1,5 @@
 """The transcripts match what really happens."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

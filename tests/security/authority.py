@@ -1,7 +1,5 @@
 """A custom certificate authority, for certificates that hraftd never issues."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Any
 

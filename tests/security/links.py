@@ -1,7 +1,5 @@
 """TLS servers and clients that are connected in memory."""
 
-from __future__ import annotations
-
 import ssl
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any

@@ -1,7 +1,5 @@
 """Client certificates, from the directory through real handshakes to the HTTP site."""
 
-from __future__ import annotations
-
 import shutil
 import ssl
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """Closing connections immediately."""
 
-from __future__ import annotations
-
 from unittest.mock import Mock
 
 import pytest

@@ -1,7 +1,5 @@
 """The directory of a secure cluster: creating, reading and reloading it."""
 
-from __future__ import annotations
-
 import os
 import ssl
 import sys

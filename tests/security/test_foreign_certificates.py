@@ -4,8 +4,6 @@ A certificate that is not a user's changes nothing, and a user's grants only its
 The judge is a table of who may read what. It knows only how each certificate was made.
 """
 
-from __future__ import annotations
-
 import ssl
 from base64 import b64encode
 from datetime import UTC, datetime, timedelta

@@ -1,7 +1,5 @@
 """Handshakes that wait for a time slice."""
 
-from __future__ import annotations
-
 import ssl
 from contextlib import suppress
 from typing import Any

@@ -1,7 +1,5 @@
 """The names that a TLS handshake asks for, and those that it accepts."""
 
-from __future__ import annotations
-
 import ssl
 import sys
 from contextlib import nullcontext, suppress

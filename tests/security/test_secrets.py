@@ -1,7 +1,5 @@
 """Credentials work however they were saved, and no message shows a misplaced secret."""
 
-from __future__ import annotations
-
 import os
 import sys
 from base64 import b64encode

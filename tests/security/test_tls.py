@@ -1,7 +1,5 @@
 """The TLS layer between a transport and its protocol, over real sockets."""
 
-from __future__ import annotations
-
 import socket
 import ssl
 from typing import Any

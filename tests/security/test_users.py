@@ -1,7 +1,5 @@
 """Users, their passwords and their rights."""
 
-from __future__ import annotations
-
 from base64 import b64encode
 
 import pytest

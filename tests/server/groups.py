@@ -1,7 +1,5 @@
 """Groups of three servers, and ways to wait for their results."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from twisted.trial.unittest import SynchronousTestCase

@@ -1,7 +1,5 @@
 """A state machine that records the calls a server makes to it."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from hraftd.node.kv.store import KeyValueStore

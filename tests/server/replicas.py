@@ -1,7 +1,5 @@
 """A model of a replica's data."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from attrs import evolve, frozen

@@ -1,7 +1,5 @@
 """A group of servers whose disks can be slow."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from tests.tools.servers import ServerGroup, set_command

@@ -1,7 +1,5 @@
 """The parts report facts, and the operator reads them together with the advice."""
 
-from __future__ import annotations
-
 import pytest
 
 from hraftd.raft.errors import ConflictingHistory

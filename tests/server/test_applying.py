@@ -1,7 +1,5 @@
 """Long commands: a server applies them in steps, and does other work in between."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import pytest

@@ -1,7 +1,5 @@
 """Nodes without data agree on which of them bootstraps the cluster."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """Data counts as older only if the kept data has all of its committed entries."""
 
-from __future__ import annotations
-
 from itertools import permutations
 from random import Random
 

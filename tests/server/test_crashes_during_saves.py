@@ -6,8 +6,6 @@ when each of the disk's jobs runs, and when the server learns of that. After eac
 and each response, it checks what a restart would load.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from copy import copy
 from functools import partial

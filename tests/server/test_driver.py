@@ -1,7 +1,5 @@
 """Errors that stop a server in mid-turn. Normal turns are tested in ``turn.txt``."""
 
-from __future__ import annotations
-
 import pytest
 from twisted.trial.unittest import SynchronousTestCase
 

@@ -1,7 +1,5 @@
 """A leader that leaves finds a successor that stays, and finishes its writes first."""
 
-from __future__ import annotations
-
 from itertools import combinations
 
 import pytest

@@ -1,7 +1,5 @@
 """How a server accounts for the last room on its disk, and who leads meanwhile."""
 
-from __future__ import annotations
-
 from math import inf
 
 import pytest

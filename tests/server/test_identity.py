@@ -1,7 +1,5 @@
 """Which peers a server accepts, in particular after ``hraftd recover``."""
 
-from __future__ import annotations
-
 from itertools import combinations, permutations, product
 from uuid import UUID
 

@@ -5,8 +5,6 @@ Besides the reads that are checked here, the simulator's monitor checks the rule
 :mod:`hraftd.testing.testbed.checks.lease_rules` after each event.
 """
 
-from __future__ import annotations
-
 from random import Random
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """Lease reads: when a leader may answer without contacting other servers."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import pytest

@@ -1,7 +1,5 @@
 """A server keeps its committed entries when its peers have another history."""
 
-from __future__ import annotations
-
 from itertools import product
 
 import msgspec

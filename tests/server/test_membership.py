@@ -4,8 +4,6 @@ Membership changes that a transcript cannot show.
 The others are in ``changes.txt`` and ``transfers.txt``.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 from unittest.mock import Mock
 

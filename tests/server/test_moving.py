@@ -1,7 +1,5 @@
 """The leader's checks on members' addresses, and requests that servers repeat."""
 
-from __future__ import annotations
-
 from itertools import product
 from typing import TYPE_CHECKING
 from unittest.mock import Mock

@@ -1,7 +1,5 @@
 """Writes over a slow network: dissertation 10.2.2."""
 
-from __future__ import annotations
-
 from itertools import permutations
 
 import pytest

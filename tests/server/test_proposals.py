@@ -1,7 +1,5 @@
 """The outcomes that clients receive, and the limits on pending commands."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import pytest

@@ -4,8 +4,6 @@ The public interface of a server, alone and in a group.
 Its turns are tested in ``test_driver.py`` and ``turn.txt``.
 """
 
-from __future__ import annotations
-
 import pytest
 from twisted.trial.unittest import SynchronousTestCase
 

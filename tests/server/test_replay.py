@@ -1,7 +1,5 @@
 """A server starts from a long log without holding it in memory."""
 
-from __future__ import annotations
-
 import tracemalloc
 from contextlib import closing, contextmanager
 from itertools import chain

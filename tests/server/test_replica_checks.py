@@ -1,7 +1,5 @@
 """Servers compare their data, and keep leadership away from a replica that differs."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import pytest

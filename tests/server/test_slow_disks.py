@@ -1,7 +1,5 @@
 """A cluster runs at the speed of its fastest disks, and reports the slow ones."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import pytest

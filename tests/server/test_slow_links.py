@@ -1,7 +1,5 @@
 """Links with low bandwidth or high latency, and links that are partly broken."""
 
-from __future__ import annotations
-
 from itertools import permutations
 
 import pytest

@@ -1,7 +1,5 @@
 """Snapshots are written only when they can save space, and the log stays bounded."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """Snapshots that free space, and snapshots that do not fit on the disk."""
 
-from __future__ import annotations
-
 from math import inf
 from types import SimpleNamespace
 

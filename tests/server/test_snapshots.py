@@ -1,7 +1,5 @@
 """Snapshots of a running server: taken, sent, installed, and restored (Raft 7)."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import pytest

@@ -1,7 +1,5 @@
 """What a server reports about itself and its cluster."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 from math import inf
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """When ticks fire, and how a server is notified after a pause."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """Transcripts of servers and their clients, in the format of ``tests/scenarios``."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Votes move from members that do not answer to members that do."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import pytest

@@ -1,7 +1,5 @@
 """Limits on work hold however many writes share an entry."""
 
-from __future__ import annotations
-
 import pytest
 from attrs import evolve
 

@@ -1,7 +1,5 @@
 """Fixtures shared by the simulator's tests."""
 
-from __future__ import annotations
-
 from itertools import permutations
 
 import pytest

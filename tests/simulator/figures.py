@@ -8,8 +8,6 @@ story, draws it, and writes the command into the page. Look at the picture befor
 committing it.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 import sys

@@ -1,7 +1,5 @@
 """Simulated histories in the terms of :mod:`tests.tools.linearizability`."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from hraftd.interfaces import Applied

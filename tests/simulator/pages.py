@@ -1,7 +1,5 @@
 """Reads the page of a recording."""
 
-from __future__ import annotations
-
 import json
 import re
 

@@ -5,8 +5,6 @@ Run ``python -m tests.simulator.reach --help``. The share is that of all stateme
 package, apart from :data:`EXCLUDED`.
 """
 
-from __future__ import annotations
-
 import ast
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Virtual time: the order of events, and which processes receive them."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import pytest

@@ -1,7 +1,5 @@
 """Each conformance task of ``--whole`` completes rounds, and notices a bug."""
 
-from __future__ import annotations
-
 import os
 from functools import partial
 

@@ -1,7 +1,5 @@
 """A seed produces the same history in any process, with or without observers."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Drawing a history. ``test_figures.py`` checks whether it tells a story."""
 
-from __future__ import annotations
-
 import re
 from itertools import combinations, pairwise
 from typing import TYPE_CHECKING

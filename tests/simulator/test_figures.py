@@ -1,7 +1,5 @@
 """The figures in docs/learning/simulator.rst match the commands below them."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.simulator.figures import DOCS, FIGURES, PAGE, Figure

@@ -1,7 +1,5 @@
 """Checking the responses to clients against the committed log."""
 
-from __future__ import annotations
-
 import pytest
 from attrs import evolve
 

@@ -1,7 +1,5 @@
 """The nodes of a finished schedule are freed, and stay dead meanwhile."""
 
-from __future__ import annotations
-
 import gc
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """``python -m hraftd.simulator``."""
 
-from __future__ import annotations
-
 import html
 import multiprocessing
 import os

@@ -1,7 +1,5 @@
 """The simulated network: what TCP may do, and nothing else."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

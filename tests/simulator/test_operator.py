@@ -1,7 +1,5 @@
 """The simulated operator does not mistake what a fault has removed for a bug."""
 
-from __future__ import annotations
-
 import os
 from contextlib import asynccontextmanager
 

@@ -1,7 +1,5 @@
 """Writing a history as an HTML page; tests/page plays it in a browser."""
 
-from __future__ import annotations
-
 import re
 from base64 import b64encode
 from copy import copy

@@ -1,7 +1,5 @@
 """The puzzles of ``hraftd dev --puzzle``."""
 
-from __future__ import annotations
-
 import re
 from functools import cache
 from pathlib import Path

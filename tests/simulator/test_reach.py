@@ -1,7 +1,5 @@
 """``python -m tests.simulator.reach``."""
 
-from __future__ import annotations
-
 import os
 import re
 from importlib.util import find_spec

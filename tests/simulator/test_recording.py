@@ -1,7 +1,5 @@
 """What is recorded of a schedule."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """Whole schedules fail if comparing replicas raises a false alarm."""
 
-from __future__ import annotations
-
 import os
 from itertools import count
 

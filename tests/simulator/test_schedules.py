@@ -4,8 +4,6 @@ Random schedules, and the properties that they must have.
 A schedule that fails names its seed and the command that replays it.
 """
 
-from __future__ import annotations
-
 import re
 from typing import TYPE_CHECKING, Any
 

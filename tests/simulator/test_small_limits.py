@@ -1,7 +1,5 @@
 """The internal limits that whole schedules shrink."""
 
-from __future__ import annotations
-
 from random import Random
 
 from attrs import asdict

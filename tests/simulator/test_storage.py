@@ -1,7 +1,5 @@
 """Simulated disks: what survives a crash, and how they fail."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import TYPE_CHECKING
 

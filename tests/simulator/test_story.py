@@ -1,7 +1,5 @@
 """Describing a recorded history in words, and choosing the part to show."""
 
-from __future__ import annotations
-
 from copy import copy
 from typing import TYPE_CHECKING
 

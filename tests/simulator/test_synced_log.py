@@ -1,7 +1,5 @@
 """The simulator's view of a synced log is what a node finds after a power cut."""
 
-from __future__ import annotations
-
 import os
 import sqlite3
 from contextlib import closing

@@ -1,7 +1,5 @@
 """The simulated sockets behave like real ones: each scenario runs on both kinds."""
 
-from __future__ import annotations
-
 import select
 import socket
 import struct

@@ -1,7 +1,5 @@
 """The simulator detects impossible timestamps from leaders."""
 
-from __future__ import annotations
-
 import pytest
 
 from hraftd.node.kv.codec import encode_command

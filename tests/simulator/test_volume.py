@@ -1,7 +1,5 @@
 """What a simulated power cut keeps depends on the real syncs, and on nothing else."""
 
-from __future__ import annotations
-
 import os
 import sqlite3
 from contextlib import closing

@@ -4,8 +4,6 @@
 ``tests/mutants`` shows that its checks can fail, and ``.ci/run`` runs a larger sample.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

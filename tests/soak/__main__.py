@@ -1,7 +1,5 @@
 """Runs the soak test; see :mod:`tests.soak`."""
 
-from __future__ import annotations
-
 import argparse
 import shutil
 import signal

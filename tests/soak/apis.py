@@ -5,8 +5,6 @@ They share no code with hraftd's client, and never retry, so that each acknowled
 belongs to one request.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import time

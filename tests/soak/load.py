@@ -1,7 +1,5 @@
 """Writers that work as fast as the cluster responds, and check their own keys."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections import Counter

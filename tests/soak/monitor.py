@@ -1,7 +1,5 @@
 """Watches the nodes' processes, alarms, logs, memory and data."""
 
-from __future__ import annotations
-
 import mmap
 import re
 from collections import Counter

@@ -1,7 +1,5 @@
 """What is done to the cluster during the load. Each operation ends its own faults."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from collections import Counter

@@ -1,7 +1,5 @@
 """The record of one writer's keys, which decides whether a write was lost."""
 
-from __future__ import annotations
-
 from math import inf
 from typing import TYPE_CHECKING
 

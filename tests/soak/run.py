@@ -1,7 +1,5 @@
 """One run of the soak test: the load, the operations, the checks and the report."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections import Counter

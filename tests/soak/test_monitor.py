@@ -1,7 +1,5 @@
 """The soak test tells a leak from histories that fill, and from brief peaks."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.soak.monitor import check_levels_off

@@ -5,8 +5,6 @@ The exit status is 1 if the specification refuses a schedule. The output then na
 step, and says what would have been allowed.
 """
 
-from __future__ import annotations
-
 import sys
 from argparse import ArgumentParser
 from random import SystemRandom

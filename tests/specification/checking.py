@@ -1,7 +1,5 @@
 """Records schedules, and checks them against the specification with TLC."""
 
-from __future__ import annotations
-
 import gc
 import re
 from contextlib import suppress

@@ -6,8 +6,6 @@ switched off, so only the specification can object. Each bug is planted in a sep
 process, which records some schedules. TLC then checks the traces of many bugs at once.
 """
 
-from __future__ import annotations
-
 import pickle
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The specification and the simulator's traces agree, and a wrong trace is refused."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

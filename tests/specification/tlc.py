@@ -1,7 +1,5 @@
 """Runs TLC, the model checker of TLA+."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

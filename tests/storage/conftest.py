@@ -1,7 +1,5 @@
 """Shared fixtures: an on-disk storage, and restartable storages of both kinds."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 import pytest

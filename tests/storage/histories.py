@@ -6,8 +6,6 @@ other test module, so that an earlier release can run it as a script: it then re
 pickled arguments of :func:`run` from standard input, and prints the pickled result.
 """
 
-from __future__ import annotations
-
 import pickle
 import sys
 from contextlib import closing

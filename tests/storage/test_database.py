@@ -5,8 +5,6 @@ Whatever happens, a node either opens with the complete state from before or aft
 interrupted operation, or refuses to start.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import closing
 from typing import TYPE_CHECKING, Any

@@ -1,7 +1,5 @@
 """The database file is created atomically, and refused if another node owns it."""
 
-from __future__ import annotations
-
 import _sqlite3
 import errno
 import math

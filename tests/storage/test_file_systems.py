@@ -1,7 +1,5 @@
 """A node notices a full disk on any file system, with or without a reserve."""
 
-from __future__ import annotations
-
 import errno
 import os
 import shutil

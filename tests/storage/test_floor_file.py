@@ -1,7 +1,5 @@
 """The file that holds the members' floors."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import pytest

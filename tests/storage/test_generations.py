@@ -1,7 +1,5 @@
 """Which chunks continue a snapshot, and which snapshots are no longer needed."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import pytest

@@ -1,7 +1,5 @@
 """Which entries compaction keeps, however they are spread over rows."""
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import closing
 from itertools import accumulate, pairwise, product

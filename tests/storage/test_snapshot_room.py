@@ -1,7 +1,5 @@
 """A snapshot leaves the space that writes need, as measured on the file system."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from types import SimpleNamespace
 from typing import TYPE_CHECKING

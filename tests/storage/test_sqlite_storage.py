@@ -5,8 +5,6 @@ The storages' Deferreds are fired by :class:`tests.tools.disks.Turns`. The proce
 that get killed run a real reactor.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

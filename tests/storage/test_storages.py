@@ -6,8 +6,6 @@ back while the node runs. Refusals and garbage are also tested without a storage
 :mod:`tests.storage.test_generations`.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import pytest

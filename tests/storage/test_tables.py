@@ -1,7 +1,5 @@
 """A damaged row or table is never trusted."""
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import closing
 from typing import TYPE_CHECKING

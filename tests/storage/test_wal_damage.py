@@ -10,8 +10,6 @@ Power cuts at arbitrary moments are tested in :mod:`tests.crashes`. This module 
 the two cases that those tests would need luck to find.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import struct

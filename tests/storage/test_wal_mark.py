@@ -4,8 +4,6 @@ The mark beside the write-ahead log, which records how far it has been synced.
 Its use at startup is tested with damaged logs, in :mod:`tests.storage.test_wal_damage`.
 """
 
-from __future__ import annotations
-
 import struct
 from contextlib import closing
 from shutil import copytree, ignore_patterns

@@ -10,8 +10,6 @@ The files of a single moment must never be refused.
 A replicated class has no files of its own: its data is in the log and the snapshot.
 """
 
-from __future__ import annotations
-
 import os
 import pickle
 import subprocess

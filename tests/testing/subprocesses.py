@@ -1,7 +1,5 @@
 """Runs pytest with hraftd's plugin in another process."""
 
-from __future__ import annotations
-
 import socket
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The ``hraftd_client`` fixture, tested by running pytest in another process."""
 
-from __future__ import annotations
-
 import sys
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """Whole suites whose program connects at import, under pytest, trial and unittest."""
 
-from __future__ import annotations
-
 import re
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """``TemporaryStore``, and what a test can leave behind for ``clear``."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

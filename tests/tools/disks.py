@@ -5,8 +5,6 @@ They provide log entries, snapshots in chunks, directories as a crash leaves the
 the part of a reactor that a storage needs.
 """
 
-from __future__ import annotations
-
 import re
 import shutil
 import sqlite3

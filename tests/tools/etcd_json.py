@@ -1,7 +1,5 @@
 """etcd's JSON, with text instead of base64 and integers instead of strings."""
 
-from __future__ import annotations
-
 from base64 import b64decode, b64encode
 from typing import TYPE_CHECKING, Any
 

@@ -32,8 +32,6 @@ Weaker read levels and operations on several keys are not checked here. The prob
 NP-hard, so a search has a budget and gives up with :exc:`Undecided`.
 """
 
-from __future__ import annotations
-
 import math
 from collections import defaultdict
 from itertools import takewhile

@@ -1,7 +1,5 @@
 """Measures memory by following references, without the product's own accounting."""
 
-from __future__ import annotations
-
 import gc
 import sys
 from types import FunctionType, ModuleType

@@ -5,8 +5,6 @@ Time is the test's own clock. Packets take no time, but they move only when the 
 calls :meth:`Network.settle`, so it can inspect what happens before that.
 """
 
-from __future__ import annotations
-
 from collections import UserDict
 from random import Random
 from typing import TYPE_CHECKING, Any

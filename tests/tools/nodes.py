@@ -1,7 +1,5 @@
 """Nodes in their own processes, clusters of them, and an HTTP client."""
 
-from __future__ import annotations
-
 import json
 import re
 import signal

@@ -1,7 +1,5 @@
 """Portable helpers for processes that a test knows only by their ids."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

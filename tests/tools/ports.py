@@ -1,7 +1,5 @@
 """Free ports, for tests that run at the same time in several processes."""
 
-from __future__ import annotations
-
 import os
 import random
 import socket

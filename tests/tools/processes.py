@@ -5,8 +5,6 @@ All of them run the source in this checkout, whatever is installed. Nodes are in
 :mod:`tests.tools.nodes`.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

@@ -1,7 +1,5 @@
 """Runs the proxies with the complete configurations in ``conf/``."""
 
-from __future__ import annotations
-
 import re
 import shutil
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """A reactor for code that hands work to a thread pool."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from twisted.internet.task import Clock

@@ -1,7 +1,5 @@
 """Expecting a refusal from real nodes, on a machine that may be busy."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import pytest

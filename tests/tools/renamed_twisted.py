@@ -5,8 +5,6 @@ Runs a module on a Twisted in which some names have been renamed throughout.
 release of Twisted that changes those private names would do to hraftd.
 """
 
-from __future__ import annotations
-
 import re
 import runpy
 import sys

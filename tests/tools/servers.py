@@ -6,8 +6,6 @@ messages or disk operations (:attr:`ServerGroup.holds`, :meth:`HeldDisk.hold`) a
 release them later. The simulator's monitor checks all servers after each event.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from itertools import permutations
 from math import inf

@@ -1,7 +1,5 @@
 """Three in-memory servers with their HTTP sites, without the rest of a node."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from attrs import define, field

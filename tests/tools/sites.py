@@ -5,8 +5,6 @@ Tests call these functions instead of the constructors, so that a change to a
 constructor affects only this file.
 """
 
-from __future__ import annotations
-
 import time
 from math import inf
 from random import Random

@@ -5,8 +5,6 @@ A process with a storage, for tests that kill it.
 output, line by line. It runs the real reactor.
 """
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A check that no timers are left at the end of a test."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from hraftd.common.timeouts import TimeoutQueue

@@ -1,7 +1,5 @@
 """A Twisted transport on a real socket, whose reactor is played by the test."""
 
-from __future__ import annotations
-
 import socket
 from typing import TYPE_CHECKING
 

@@ -4,8 +4,6 @@ Checks that trial can load every test, without running them: see ``.ci/run trial
 Trial's own ``--dry-run`` reports a module that it cannot import as a success.
 """
 
-from __future__ import annotations
-
 from twisted.trial.runner import ErrorHolder, TestLoader
 from twisted.trial.unittest import SynchronousTestCase
 

@@ -1,7 +1,5 @@
 """Whole nodes with etcd's flags, on the simulator's network and in virtual time."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from functools import partial

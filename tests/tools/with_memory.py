@@ -6,8 +6,6 @@ Runs a script as if the machine had this many bytes of memory.
 Nothing enforces that limit, since a cgroup would need privileges.
 """
 
-from __future__ import annotations
-
 import os
 import runpy
 import sys

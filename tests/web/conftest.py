@@ -1,7 +1,5 @@
 """``HRAFTD_FAST_PATH=0 pytest tests/web`` tests the API without the fast path."""
 
-from __future__ import annotations
-
 import os
 
 from tests.tools.sites import DEFAULT_OPTIONS

@@ -1,7 +1,5 @@
 """Single requests, and a test case that has a node to send them to."""
 
-from __future__ import annotations
-
 import json
 
 from twisted.internet.error import ConnectionLost

@@ -1,7 +1,5 @@
 """Reads a node's audit log and its metrics."""
 
-from __future__ import annotations
-
 import json
 from functools import cache
 from typing import Any

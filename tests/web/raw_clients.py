@@ -1,7 +1,5 @@
 """Clients that control every read and write, and parse responses with h11."""
 
-from __future__ import annotations
-
 import ssl
 from contextlib import suppress
 from functools import cache

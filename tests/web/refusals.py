@@ -1,7 +1,5 @@
 """Each error of a server, with the response that reports it."""
 
-from __future__ import annotations
-
 from twisted.internet.error import ConnectionLost, TimeoutError
 
 from hraftd.common.causes import Cause

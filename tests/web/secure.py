@@ -1,7 +1,5 @@
 """Two secure in-memory nodes with the same users; only one has the fast path."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from types import SimpleNamespace

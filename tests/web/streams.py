@@ -1,7 +1,5 @@
 """A client that watches keys over an in-memory connection."""
 
-from __future__ import annotations
-
 import json
 from typing import TYPE_CHECKING
 

@@ -6,8 +6,6 @@ Each case runs with and without the fast path. The individual features are teste
 more depth elsewhere; this module checks that none of these events affects them.
 """
 
-from __future__ import annotations
-
 import json
 from typing import TYPE_CHECKING
 

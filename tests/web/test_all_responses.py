@@ -1,7 +1,5 @@
 """What all responses have in common, whatever their route, status or code path."""
 
-from __future__ import annotations
-
 import pytest
 from twisted.internet.task import Clock
 

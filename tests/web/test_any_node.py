@@ -3,8 +3,6 @@ Writes, listings and idempotency keys over HTTP on any node of a three-node clus
 including after a failover, a snapshot installation or a full restart.
 """
 
-from __future__ import annotations
-
 import json
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """The audit log: which requests are logged, and what their lines contain."""
 
-from __future__ import annotations
-
 import json
 import re
 

@@ -1,7 +1,5 @@
 """The audit log names the keys that a write has changed, and leaves out renewals."""
 
-from __future__ import annotations
-
 import json
 from base64 import b64encode
 from random import Random

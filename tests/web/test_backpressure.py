@@ -1,7 +1,5 @@
 """Unsent output stays within its budget, and only stalled clients pay for that."""
 
-from __future__ import annotations
-
 import json
 import tracemalloc
 from random import Random

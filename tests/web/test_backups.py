@@ -1,7 +1,5 @@
 """Backups over HTTP, and restoring them into the same or another cluster."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import TYPE_CHECKING
 

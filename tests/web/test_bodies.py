@@ -1,7 +1,5 @@
 """Parsing request bodies: an invalid body is refused, and nothing is set."""
 
-from __future__ import annotations
-
 import json
 import sys
 import tracemalloc

@@ -1,7 +1,5 @@
 """Current nodes send the cause of an error, so that no branch depends on its text."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """The cluster routes (status, members, leader, snapshots), and unknown paths."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

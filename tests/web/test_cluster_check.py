@@ -1,7 +1,5 @@
 """What a node with users tells a client that sends ``Hraftd-If-Cluster``."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.web.secure import SecureNodes

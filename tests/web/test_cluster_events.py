@@ -1,7 +1,5 @@
 """The events that a node's web page receives as members come and go."""
 
-from __future__ import annotations
-
 import json
 from functools import partial
 from types import SimpleNamespace

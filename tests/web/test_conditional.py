@@ -1,7 +1,5 @@
 """``PUT``, preconditions, transactions and idempotency keys on a leader."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import pytest

@@ -1,7 +1,5 @@
 """The connection limit: idle connections are evicted, and busy ones are kept."""
 
-from __future__ import annotations
-
 from twisted.internet.error import ConnectionAborted
 from twisted.internet.task import Clock
 from twisted.internet.testing import StringTransport

@@ -4,8 +4,6 @@ Which request gets which error code, on the fast path and through twisted.web.
 :mod:`tests.web.test_refusals` covers the errors of a server and of its leader.
 """
 
-from __future__ import annotations
-
 import json
 
 import pytest

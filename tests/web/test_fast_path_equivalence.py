@@ -7,8 +7,6 @@ except for the ``Date`` header. Their metrics, audit logs and stored data are co
 too.
 """
 
-from __future__ import annotations
-
 import re
 from itertools import combinations, permutations
 from typing import TYPE_CHECKING

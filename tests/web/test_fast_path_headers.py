@@ -6,8 +6,6 @@ paths. To fix a failure here, add the header to
 :mod:`hraftd.node.web.fast_path.reading`.
 """
 
-from __future__ import annotations
-
 import ast
 import importlib
 import sys

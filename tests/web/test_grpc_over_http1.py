@@ -1,7 +1,5 @@
 """A gRPC call that a proxy has turned into HTTP/1.1 gets an error that says so."""
 
-from __future__ import annotations
-
 from twisted.internet.task import Clock
 
 from tests.web import OneNode

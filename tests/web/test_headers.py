@@ -1,7 +1,5 @@
 """Parsing entity tags and idempotency keys, and refusing invalid ones."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

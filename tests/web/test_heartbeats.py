@@ -1,7 +1,5 @@
 """The heartbeats that a watcher gets if it asks for them."""
 
-from __future__ import annotations
-
 from hraftd.node.kv.codec import encode_command
 from hraftd.node.kv.commands import Set
 from hraftd.node.web.watching.heartbeats import HEARTBEAT_SECONDS

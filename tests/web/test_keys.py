@@ -1,7 +1,5 @@
 """The key routes: every documented behaviour and every error."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

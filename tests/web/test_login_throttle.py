@@ -1,7 +1,5 @@
 """Throttling of failed logins, from one address and from many."""
 
-from __future__ import annotations
-
 from twisted.internet.task import Clock
 
 from hraftd.node.web.access.login_throttle import (

@@ -1,7 +1,5 @@
 """Long bodies are parsed in steps, and other requests are served in between."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

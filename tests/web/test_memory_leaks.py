@@ -1,7 +1,5 @@
 """Interrupted requests leave nothing behind in memory."""
 
-from __future__ import annotations
-
 from weakref import ref
 
 import pytest

@@ -1,7 +1,5 @@
 """A node's metrics, and the documents and alerts that refer to them."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from types import SimpleNamespace

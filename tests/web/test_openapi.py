@@ -5,8 +5,6 @@ The OpenAPI document is valid, complete, and agrees with the routes.
 node.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from typing import TYPE_CHECKING, Any

@@ -1,7 +1,5 @@
 """Browser requests: only pages from allowed origins may make changes."""
 
-from __future__ import annotations
-
 import pytest
 from twisted.internet.task import Clock
 

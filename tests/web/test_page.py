@@ -1,7 +1,5 @@
 """The node's web page: which files are served, and to which clients."""
 
-from __future__ import annotations
-
 import json
 import re
 

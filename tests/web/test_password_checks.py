@@ -1,7 +1,5 @@
 """Logins that wait for the other attempts from their address."""
 
-from __future__ import annotations
-
 from traceback import walk_stack
 from types import SimpleNamespace
 

@@ -3,8 +3,6 @@ Authorisation over HTTP. Each request goes through both the fast path and twiste
 which must respond identically.
 """
 
-from __future__ import annotations
-
 import json
 from hashlib import sha256
 from random import Random

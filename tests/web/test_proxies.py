@@ -1,7 +1,5 @@
 """Finding the client address of a request that came through proxies."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

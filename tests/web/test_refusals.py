@@ -6,8 +6,6 @@ request to. :data:`hraftd.server.requests.refusals.ERROR_MAPPINGS` defines their
 meaning.
 """
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -5,8 +5,6 @@ The routes come from the routing tables, so a new route has to refuse on such a 
 or be listed here with the reason why it may respond.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from typing import TYPE_CHECKING

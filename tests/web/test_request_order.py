@@ -5,8 +5,6 @@ The rule (RFC 9112, 9.3.2) holds whichever code parses a request, however its by
 split, and whatever the connection has to wait for in between.
 """
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """The indexes that clients see before, during and after a restore."""
 
-from __future__ import annotations
-
 import re
 from itertools import pairwise
 from random import Random

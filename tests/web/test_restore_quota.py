@@ -1,7 +1,5 @@
 """Which backups fit the quota, and what becomes of an upload that is abandoned."""
 
-from __future__ import annotations
-
 import json
 from math import inf
 from random import Random

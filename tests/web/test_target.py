@@ -1,7 +1,5 @@
 """Parsing paths and queries, and refusing invalid ones."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

@@ -1,7 +1,5 @@
 """Connections persist and close as RFC 9112 says in sections 9.3 and 9.6."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

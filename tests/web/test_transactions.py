@@ -1,7 +1,5 @@
 """The request body of ``POST /txn``, and its response."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

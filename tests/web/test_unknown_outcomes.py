@@ -1,7 +1,5 @@
 """How to resolve a write after a 504; the manual must recommend nothing else."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """Uploads as curl sends them: after ``Expect``, as a range, or inside a form."""
 
-from __future__ import annotations
-
 import pytest
 from twisted.internet.task import Clock
 

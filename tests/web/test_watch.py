@@ -1,7 +1,5 @@
 """``GET /watch``: the events that clients receive, even if they read slowly."""
 
-from __future__ import annotations
-
 import gc
 from typing import TYPE_CHECKING
 from weakref import ref

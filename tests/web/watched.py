@@ -1,7 +1,5 @@
 """A node with open watches."""
 
-from __future__ import annotations
-
 import json
 
 from prometheus_client.parser import text_string_to_metric_families

@@ -1,7 +1,5 @@
 """Raw connections to a node, and the parts of requests to send on them."""
 
-from __future__ import annotations
-
 from twisted.internet.error import ConnectionLost
 from twisted.internet.task import Clock
 from twisted.logger import globalLogPublisher

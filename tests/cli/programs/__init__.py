@@ -1,7 +1,5 @@
 """``hraftd lock``, ``hraftd run``, and ``hraftd watch`` with a command."""
 
-from __future__ import annotations
-
 import sys
 from contextlib import suppress
 from pathlib import Path

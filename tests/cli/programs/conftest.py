@@ -1,7 +1,5 @@
 """Fixtures: a node, a job to supervise, and commands run as subprocesses."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import pytest

@@ -1,7 +1,5 @@
 """``lock``, ``run`` and ``watch`` as processes, with a real node."""
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

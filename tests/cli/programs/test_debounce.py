@@ -1,7 +1,5 @@
 """Bursts of changes, on a clock that the tests advance."""
 
-from __future__ import annotations
-
 from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase

@@ -5,8 +5,6 @@ Each job ignores SIGTERM and starts a daemon. All of its processes share a file 
 the kernel tells the second job whether anything of the first is still alive.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import socket

@@ -1,7 +1,5 @@
 """The guard process, driven through its pipes as the supervisor drives it."""
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

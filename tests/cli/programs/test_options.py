@@ -1,7 +1,5 @@
 """Command lines that contain another command line."""
 
-from __future__ import annotations
-
 import shlex
 import sys
 from argparse import ArgumentTypeError

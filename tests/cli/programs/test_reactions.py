@@ -1,7 +1,5 @@
 """How often ``run`` and ``watch`` start their program, on a simulated clock."""
 
-from __future__ import annotations
-
 import pytest
 
 from hraftd.cli.exit_codes import NOT_ACQUIRED, NOT_RUN

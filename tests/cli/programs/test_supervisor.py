@@ -1,7 +1,5 @@
 """What the supervisor does between starting the guard and starting the program."""
 
-from __future__ import annotations
-
 import os
 import signal
 from functools import partial

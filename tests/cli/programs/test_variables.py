@@ -1,7 +1,5 @@
 """How keys become environment variables."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 

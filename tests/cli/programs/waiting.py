@@ -1,7 +1,5 @@
 """The type of the ``hraftd`` fixture, and a look at a lock's queue."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:

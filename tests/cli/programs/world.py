@@ -1,7 +1,5 @@
 """Runs the commands that start programs on a simulated clock, with fake programs."""
 
-from __future__ import annotations
-
 import sys
 from shlex import quote
 from typing import TYPE_CHECKING, Any

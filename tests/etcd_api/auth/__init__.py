@@ -1,7 +1,5 @@
 """Tests of etcd's users and roles, and a node on which to try them."""
 
-from __future__ import annotations
-
 import json
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """Backups that contain users."""
 
-from __future__ import annotations
-
 from tests.etcd_api import kv
 from tests.etcd_api.auth import SUFFIX, EtcdNode
 

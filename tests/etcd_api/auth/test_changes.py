@@ -1,7 +1,5 @@
 """Simultaneous changes to the users, and what users cost other requests."""
 
-from __future__ import annotations
-
 import json
 from unittest.mock import patch
 

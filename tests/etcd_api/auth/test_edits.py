@@ -1,7 +1,5 @@
 """Invalid changes to users and roles get etcd's errors, and have no effect."""
 
-from __future__ import annotations
-
 import pytest
 
 from hraftd.node.etcd_api.auth.edits import MAX_NAME_BYTES

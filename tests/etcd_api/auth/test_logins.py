@@ -1,7 +1,5 @@
 """Passwords, tokens and certificates."""
 
-from __future__ import annotations
-
 import json
 from copy import deepcopy
 from datetime import UTC, datetime

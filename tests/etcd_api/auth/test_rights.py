@@ -1,7 +1,5 @@
 """What roles allow, judged by a model that lists every key."""
 
-from __future__ import annotations
-
 import json
 from itertools import product
 from random import Random

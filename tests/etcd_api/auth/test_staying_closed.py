@@ -1,7 +1,5 @@
 """Nothing but ``auth disable`` opens a cluster."""
 
-from __future__ import annotations
-
 import pytest
 
 from hraftd.node.kv.accounts import Accounts

@@ -5,8 +5,6 @@ The client has its own small codec, and names fields by number, so that the test
 depend on the product's table of fields.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from urllib.parse import unquote
 

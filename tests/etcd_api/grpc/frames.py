@@ -1,7 +1,5 @@
 """HTTP/2 frames, written and cut apart without the product's code."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 DATA, HEADERS, PRIORITY, RESET, SETTINGS, PUSH, PING, GOAWAY, WINDOW, MORE = range(10)

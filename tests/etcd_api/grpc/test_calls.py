@@ -1,7 +1,5 @@
 """Calls are translated into the JSON API's requests, and get etcd's statuses."""
 
-from __future__ import annotations
-
 import gzip
 import json
 from random import Random

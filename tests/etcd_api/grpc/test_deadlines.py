@@ -1,7 +1,5 @@
 """A call ends when its ``grpc-timeout`` does, with or without a shortcut."""
 
-from __future__ import annotations
-
 import pytest
 
 from hraftd.node.gateway.pending import Pending

@@ -1,7 +1,5 @@
 """The node's HPACK decoder, with ``hpack`` as the judge."""
 
-from __future__ import annotations
-
 from random import Random
 
 import hpack

@@ -1,7 +1,5 @@
 """The rules and limits of the node's own HTTP/2, one example at a time."""
 
-from __future__ import annotations
-
 import pytest
 from h2 import events
 from h2.connection import H2Connection

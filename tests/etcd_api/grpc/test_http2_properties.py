@@ -1,7 +1,5 @@
 """Generated conversations with the node's HTTP/2, in which ``h2`` is the judge."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter, defaultdict
 from math import inf

@@ -1,7 +1,5 @@
 """No client can make a node hold unbounded memory, or disturb other connections."""
 
-from __future__ import annotations
-
 from random import Random
 
 from h2.errors import ErrorCodes

@@ -1,7 +1,5 @@
 """The lock and election services, and the health check."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

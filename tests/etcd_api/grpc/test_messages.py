@@ -1,7 +1,5 @@
 """Bad messages are refused alike by every supported version of ``protobuf``."""
 
-from __future__ import annotations
-
 import pytest
 
 from hraftd.node.etcd_api.grpc import messages

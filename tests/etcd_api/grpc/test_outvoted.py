@@ -1,7 +1,5 @@
 """What gRPC clients get from a node whose data differs from the majority's."""
 
-from __future__ import annotations
-
 from hraftd.server.monitoring.replica_checks import OUTVOTED
 from tests.etcd_api.grpc import LOCK, WithClient, create, message, parse
 from tests.tools.grpc_codes import Code

@@ -1,7 +1,5 @@
 """Faults that were found with real clients and real processes."""
 
-from __future__ import annotations
-
 from hraftd.node.etcd_api.grpc.connection import MAX_UNTRUSTED_STREAMS
 from tests.etcd_api.grpc import Client, WithClient, framed, message
 from tests.tools.grpc_codes import Code

@@ -1,7 +1,5 @@
 """Many renewals share log entries, and still mean what each would mean alone."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

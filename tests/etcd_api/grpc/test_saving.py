@@ -1,7 +1,5 @@
 """The stream of ``etcdctl snapshot save``."""
 
-from __future__ import annotations
-
 import json
 from hashlib import sha256
 from io import BytesIO

@@ -5,8 +5,6 @@ Each mutant has one slip: a deleted statement, a dropped operand, or a compariso
 is off by one. Some slips change nothing, so read the survivors. This needs Linux.
 """
 
-from __future__ import annotations
-
 import os
 import random
 from argparse import ArgumentParser

@@ -5,8 +5,6 @@ With switches, the tests are imported once for a whole sample, and each switch a
 reveals which tests reach it. The files on disk are never modified.
 """
 
-from __future__ import annotations
-
 import ast
 import re
 import subprocess

@@ -5,8 +5,6 @@ A process collects the tests once, and forks for each mutation. Its children sha
 reactor's file descriptors, so only one of them runs at a time.
 """
 
-from __future__ import annotations
-
 import faulthandler
 import os
 import signal

@@ -1,7 +1,5 @@
 """Certificate files for nodes with etcd's flags."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from twisted.internet.task import Clock

@@ -1,7 +1,5 @@
 """What a node does with etcd's files in its data directory."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

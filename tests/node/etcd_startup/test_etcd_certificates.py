@@ -1,7 +1,5 @@
 """A node with etcd's flags limits its TLS, and names the defects of its files."""
 
-from __future__ import annotations
-
 import ssl
 from codecs import BOM_UTF8
 from pathlib import Path

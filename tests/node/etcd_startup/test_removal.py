@@ -1,7 +1,5 @@
 """A node with etcd's flags exits if, and only if, etcd's API has removed it."""
 
-from __future__ import annotations
-
 import pytest
 
 from hraftd.node.gateway.etcd.roster import numeric_id

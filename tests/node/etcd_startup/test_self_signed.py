@@ -1,7 +1,5 @@
 """``--auto-tls`` and ``--peer-auto-tls`` encrypt, and never pass for authentication."""
 
-from __future__ import annotations
-
 import os
 import ssl
 from datetime import UTC, datetime, timedelta

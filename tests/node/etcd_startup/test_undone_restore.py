@@ -1,7 +1,5 @@
 """A member that is left over from an earlier restore does not undo one silently."""
 
-from __future__ import annotations
-
 import shutil
 from typing import TYPE_CHECKING
 from unittest.mock import patch

@@ -1,7 +1,5 @@
 """What a joining node may meet instead of a member."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from attrs import define, field

@@ -4,8 +4,6 @@ The members of ``--initial-cluster`` are the cluster, whenever each first starts
 Real nodes with etcd's flags run on the simulator's network, in virtual time.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 import pytest

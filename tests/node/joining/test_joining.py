@@ -1,7 +1,5 @@
 """A joiner retries until it has joined, follows redirects, and reports truthfully."""
 
-from __future__ import annotations
-
 import json
 import socket
 from itertools import pairwise

@@ -1,7 +1,5 @@
 """A node without a leader diagnoses the cause and reports it."""
 
-from __future__ import annotations
-
 import json
 from functools import partial
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """A node notices a second cluster at the addresses that it knows, and reports it."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """Whichever data the advice keeps, it first saves the data that would be lost."""
 
-from __future__ import annotations
-
 import re
 from contextlib import nullcontext
 from random import Random

@@ -1,7 +1,5 @@
 """The audit log file: every line is a JSON object with a timestamp."""
 
-from __future__ import annotations
-
 import json
 import os
 import sys

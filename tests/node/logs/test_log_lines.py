@@ -1,7 +1,5 @@
 """The format of log lines, and where the ``twistd`` options send them."""
 
-from __future__ import annotations
-
 import io
 import json
 import os

@@ -1,7 +1,5 @@
 """The log writer thread: callers do not block, and dropped lines are counted."""
 
-from __future__ import annotations
-
 from threading import Event, Thread
 
 import pytest

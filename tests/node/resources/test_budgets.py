@@ -1,7 +1,5 @@
 """The budgets for requests follow a node's memory."""
 
-from __future__ import annotations
-
 import pytest
 from attrs import evolve
 

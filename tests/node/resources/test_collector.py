@@ -1,7 +1,5 @@
 """A node with many connections collects in full only if that is worth the pause."""
 
-from __future__ import annotations
-
 import gc
 import sys
 from collections import deque

@@ -1,7 +1,5 @@
 """How a node divides its file descriptors."""
 
-from __future__ import annotations
-
 import sys
 
 import pytest

@@ -1,7 +1,5 @@
 """A node's default quota, and what it reports as the data approaches its quota."""
 
-from __future__ import annotations
-
 from math import inf
 from types import SimpleNamespace
 
