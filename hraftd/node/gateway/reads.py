@@ -302,7 +302,7 @@ class Reads:
         in_flight = store.tuning.barriers_in_flight
         self._groups = {
             level: batcher(
-                partial(self._ask, partial(server.read_barrier, confirmation)),
+                partial(self._ask, partial(self._read_barrier, confirmation)),
                 known.get(level, lambda: False),
                 in_flight,
             )
@@ -408,6 +408,10 @@ class Reads:
                 "old, which exceeds the requested freshness",
             )
         return None
+
+    def _read_barrier(self, confirmation: ReadConfirmation) -> Deferred[None]:
+        # The testbed wraps the server's method after the gateway has been created.
+        return self._server.read_barrier(confirmation)
 
     def _ask(self, barrier: Callable[[], Deferred[None]]) -> Deferred[None]:
         """Run a read barrier, retrying if the leader changes or is unreachable."""
