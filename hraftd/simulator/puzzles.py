@@ -81,7 +81,7 @@ PUZZLES = (
         {name: _forgetful(name) for name in ("handle", "why_no_vote")},
         r"(s\d) went from (term \d+) with a vote for (s\d) to .* vote for (s\d)",
         r"In \2, \1 had voted for \3, and now it has voted for \4, too.",
-        seed=48,
+        seed=66,
         servers=5,
     ),
     Puzzle(
@@ -115,7 +115,7 @@ PUZZLES = (
         r"\1 leads \2. It committed \3, which is from \4, as soon as a majority had "
         "it, although no majority had an entry from its own term yet. Figure 8 of the "
         "paper shows how a later leader can replace such an entry.",
-        seed=8,
+        seed=10,
     ),
 )
 

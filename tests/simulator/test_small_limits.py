@@ -6,7 +6,7 @@ from attrs import asdict
 
 from hraftd.common.tuning import DEFAULT_TUNING, Tuning
 from hraftd.simulator.whole.schedule import system_call_seconds
-from hraftd.simulator.whole.small_limits import choose_limits
+from hraftd.simulator.whole.small_limits import LASTING, choose_limits
 
 
 def values_of(tuning: Tuning) -> dict[str, int]:
@@ -21,6 +21,9 @@ def test_every_limit_is_small_in_some_schedules_and_real_in_others() -> None:
         values = [run[name] for run in runs]
         if name == "comparison_ms":
             assert max(values) < real
+        elif name in LASTING:
+            # The theme that keeps a history chooses among these.
+            assert set(values) == {real}
         elif name == "etcd_batches":
             assert len(runs) / 2 < sum(values) < len(runs)
         elif name == "bcrypt_cost":
