@@ -45,6 +45,12 @@ SAMPLES: dict[str, tuple[str, object]] = {
     "POST /key": ("", {"k": "v"}),
     "PATCH /key/k": ("?ttl=5", None),
     "DELETE /key": ("?prefix=k", None),
+    "GET /history": ("?prefix=k/", None),
+    "DELETE /history": ("?prefix=k/", None),
+    "PUT /kept-prefixes": ("?prefix=k/", None),
+    "DELETE /kept-prefixes": ("?prefix=k/", None),
+    "GET /export": ("?prefix=k/&at=1", None),
+    "GET /undo": ("?write=1", None),
     "POST /txn": ("", {"then": [{"get": "k"}]}),
     "POST /join": ("", {"id": "x", "addr": "x:1"}),
     "POST /v3/watch": ("", {"create_request": {"key": "aw=="}}),
@@ -128,9 +134,10 @@ def test_every_route_refuses_unless_it_describes_the_node(
         asked[route] = cluster.start("c", method, path + query, body, headers)
     statuses = {route: cluster.wait(answer).code for route, answer in asked.items()}
     expected = {route: 200 if route in MAY_RESPOND else 503 for route in asked}
-    # Only a node that runs as hraftd-etcd manages users.
+    # Only a node that runs as hraftd-etcd, or is secure, manages users.
     managing = re.compile("POST /v3/auth/(user|role|tokens|enable|disable)")
     expected |= dict.fromkeys(filter(managing.match, asked), 501)
+    expected |= {"GET /users": 404, "PUT /users": 404}
     # A token is of no use here, so it does not matter which check comes first.
     assert statuses.pop("POST /v3/auth/authenticate") in (412, 503)
     del expected["POST /v3/auth/authenticate"]
