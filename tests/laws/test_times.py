@@ -303,8 +303,10 @@ EDGES = {
 #: How many forms of election one case tries. Each can take minutes of virtual time.
 FORMS_PER_CASE = 3
 
+SLOW = {lagging_node_reads_locally: pytest.mark.slow}
+
 CASES = [
-    (scenario, start)
+    pytest.param(scenario, start, marks=SLOW.get(scenario, ()))
     for scenario, (_, forms, _, _) in EDGES.items()
     for start in range(0, len(forms) + 1, FORMS_PER_CASE)
 ]
