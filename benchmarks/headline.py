@@ -72,8 +72,8 @@ def headline(results: Results) -> str:
     )
     introduction = (
         f"{_TABLE_OPENING} median rates for three nodes, 64 clients and each system's "
-        "own API, unless a row says otherwise. Its last row is hraftd's worst against "
-        "etcd. All of these figures were measured with hraftd "
+        "own API, unless a row says otherwise. Its last row is hraftd's worst in that "
+        "run. All of these figures were measured with hraftd "
         f"{_minor_versions(results, quoted, 'hraftd')} on Python "
         f"{_minor_versions(results, quoted, 'Python')}."
     )
