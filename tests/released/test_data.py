@@ -207,7 +207,9 @@ def test_node_starts_on_a_past_releases_data_and_recognises_retried_requests(
 @pytest.mark.slow
 def test_released_backup_can_be_restored(node: NodeProcess, data: Path) -> None:
     keys, _ = expected(data)
-    answer = node.ask("POST", "/restore", (data / "second.backup").read_bytes())
+    answer = node.ask(
+        "POST", "/restore?resume_ttls", (data / "second.backup").read_bytes()
+    )
     assert answer.status == 200
     assert [each[:2] for each in keys_of(node)] == [
         [key, value]

@@ -329,7 +329,7 @@ def test_released_backup_is_restored_into_a_new_cluster_with_higher_indexes(
     """A restore never revives a lease, so the keys of leases are left out."""
     seen = expected(data / name)
     start(node)
-    answer = node.ask("POST", "/restore", (data / name).read_bytes())
+    answer = node.ask("POST", "/restore?resume_ttls", (data / name).read_bytes())
     assert answer.status == 200, answer
     restored = without_etcd(keys_of(node))
     assert_same_keys(restored, without_etcd(seen["keys"]), "value")

@@ -200,12 +200,22 @@ def test_released_command_line_options_still_exist(version: str) -> None:
             assert kept <= set(now[option]), (command, option)
 
 
+#: Restrictions that 2.0.0 ignored. They are refused now, as the changelog says.
+REFUSED_ETCD_FLAGS = {
+    *("--auth-token", "--auth-token-ttl", "--enable-grpc-gateway"),
+    *("--experimental-max-learners", "--max-concurrent-streams"),
+}
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("version", VERSIONS)
 def test_released_etcd_flags_are_still_accepted_and_honoured(version: str) -> None:
     before, now = offered(version)["etcd flags"], etcd_flags()
     assert set(before["honoured"]) <= set(now["honoured"])
-    assert set(before["ignored"]) <= {*now["honoured"], *now["ignored"]}
+    assert set(before["ignored"]) - REFUSED_ETCD_FLAGS <= {
+        *now["honoured"],
+        *now["ignored"],
+    }
 
 
 @pytest.mark.slow
