@@ -92,7 +92,7 @@ def test_advice_to_a_new_node(processes: ProcessCluster, tmp_path: Path) -> None
     node.join = [first.http]
     until_healthy(first, node.start())
 
-    assert "with --join would add it again" in run(
+    assert "a restart may add it again" in run(
         "remove", "--endpoints", first.http, first.id
     )
     until(lambda: "to rejoin, start it with --join" in first.log, "it knows")

@@ -247,10 +247,12 @@ def former_members_cannot_interfere(
     assert [member["id"] for member in status["members"]] == [survivor.id]
     assert [survivor.get(key) for key in ("kept", "since", "lost")] == ["1", "1", None]
 
-    # The advice works, also for a node that still runs its old version.
+    # The advice works. The survivor alone has raised the wire version, so the node has
+    # to be upgraded too.
     for node in former:
         node.kill()
     rejoining = former[0]
+    rejoining.prefix = ()
     rejoining.data_dir.rename(tmp_path / "aside")
     until(rejoining.start().is_voter, "it has joined")
     rejoining.learns("since", "1")
