@@ -83,7 +83,8 @@ def test_user_command_prints_credentials_without_storing_the_password(
 ) -> None:
     """The output can be used with curl and as HRAFTD_USER."""
     made = run("user", str(directory), "app", "write:app/", "read:config/")
-    assert (made.status, made.err) == (DONE, "")
+    assert made.status == DONE
+    assert made.err.startswith("Only the file has changed")
     [user] = made.out.splitlines()
     text = read_directory(directory).text("users")
     found = Users.parse(text, ()).find(basic_authorization(user))
@@ -134,7 +135,7 @@ def test_adding_a_second_password_warns_that_the_first_keeps_its_access_rights(
     assert f"hraftd user {where} --set-rights app RIGHT..." in again.err
     assert f"hraftd user {where} --remove-old app" in again.err
     for said in (
-        "users to every node\n",
+        "once it can reach a node\n",
         "app has only one password; add another first\n",
     ):
         removed = run("user", where, "--remove-old", "app")

@@ -129,6 +129,15 @@ def test_script_fails_without_a_node_after_any_change_with_its_directory(site, l
     assert (ran.status, ran.out) == (UNAVAILABLE, "")
 
 
+def test_script_that_adds_a_user_to_an_old_copy_is_told_to_reach_a_node(site):
+    shutil.copytree("dir", "copy")
+    succeed("user dir other read")
+    added = run(f"user copy app read --endpoint 127.0.0.1:{free_port()}")
+    assert not site.knows(added.out.strip())
+    assert "repeat this command once it can reach a node" in added.err
+    assert site.knows(succeed("user copy app read"))
+
+
 def test_unmarked_copy_is_marked_by_its_next_change(site):
     shutil.copytree("dir", "second")
     succeed("user dir app")

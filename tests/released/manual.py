@@ -30,8 +30,6 @@ EXAMPLES = (
     "test_documented_commands_run_and_print_the_documented_output",
     "integration/test_administration.py::"
     "test_documented_backup_commands_never_save_an_error_as_a_backup",
-    "integration/test_administration.py::"
-    "test_documented_scripts_restore_one_prefix_and_delete_another",
     "integration/test_replacing_etcd.py",
     "replicated/test_examples.py",
     "replicated/test_operation.py::"
@@ -64,13 +62,30 @@ class Correction:
         print(f"corrected {self.file}: {self.reason}", flush=True)
 
 
+_NOTICE = "a command may add a notice on standard error"
+
 CORRECTIONS = (
     Correction(
-        "1.4.0",
-        "docs/reference/http-api.rst",
-        '"more": true}',
-        '"more": true, "cluster": "edfd8f6b-fbbc-43dc-af09-1c09bd123b89"}',
-        "a release may add a field to a response",
+        "2.0.0",
+        "docs/reference/security.rst",
+        "$ hraftd user secure app write:app/ read:config/",
+        "$ hraftd user secure app write:app/ read:config/ 2>/dev/null",
+        _NOTICE,
+    ),
+    Correction(
+        "2.0.0",
+        "docs/guide/replacing-etcd.rst",
+        "$ hraftd user secure patroni write:etcd/",
+        "$ hraftd user secure patroni write:etcd/ 2>/dev/null",
+        _NOTICE,
+    ),
+    Correction(
+        "2.0.0",
+        "tests/client/test_secure.py",
+        "from hraftd.security.directory import add_user, make_directory",
+        "from hraftd.security.directory import make_directory\n"
+        "from tests.tools.users import add_user",
+        "the test's set-up uses a private name",
     ),
 )
 

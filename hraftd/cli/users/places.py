@@ -98,12 +98,15 @@ class _File:
             is_new = needs_roles(after) and not needs_roles(before)
             if is_new and _is_outdated(self._statuses):
                 raise CommandError(FAILED, f"a role, deny or admin {_UPGRADE}")
-        # Scripts add users before the first start, and that needs no warning.
-        is_setup = after.startswith(before) and not self._statuses
-        if self._screen.err.isatty() or not is_setup:
+        self._screen.error(
+            f"Only the file has changed, since {self._why()}. Copy "
+            f"{self._options.dir / 'users'} to every node"
+        )
+        if not self._statuses:
+            # An old copy of the directory looks like one that no node has used yet.
             self._screen.error(
-                f"Only the file has changed, since {self._why()}. Copy "
-                f"{self._options.dir / 'users'} to every node"
+                "If the cluster already keeps its users, the file gives no access; "
+                "repeat this command once it can reach a node"
             )
         return result
 
