@@ -1,5 +1,6 @@
 """A cluster runs at the speed of its fastest disks, and reports the slow ones."""
 
+from math import inf
 from typing import TYPE_CHECKING
 
 import pytest
@@ -100,6 +101,28 @@ def test_followers_with_hung_disks_are_not_mistaken_for_broken_links(logged) -> 
     group.until(lambda: not leader.leads)
     assert "a is stepping down: it has not heard from a majority for 0.5 s" in logged()
     assert leader.counts.leaderships_given_up == 0
+
+
+@pytest.mark.medium
+def test_followers_with_full_disks_are_not_mistaken_for_broken_links() -> None:
+    """They answer heartbeats and decline entries, as they would under any leader."""
+    group = cluster()
+    leader = group.leader()
+    term = leader.status().term
+    followers = [group.servers[name].health for name in "bc"]
+    for health in followers:
+        health.record_disk_space(0)
+        health.record_disk_room(0, 0, "enlarge the disk")
+    writing = leader.propose(set_command("k", "v"))
+    group.ticks(round(5 / TICK))
+    assert (leader.leads, leader.status().term) == (True, term)
+    assert not writing.called
+
+    for health in followers:
+        health.record_disk_space(None)
+        health.record_disk_room(inf, inf, "")
+    group.until(lambda: writing.called)
+    assert isinstance(writing.result, Applied)
 
 
 @pytest.mark.medium

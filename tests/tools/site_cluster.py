@@ -38,10 +38,13 @@ class SiteCluster:
             self.serve(name)
         self.group.ticks(8)
 
-    def serve(self, name: str) -> None:
+    def serve(self, name: str, **options: object) -> None:
+        """Give a server a new HTTP site, whose gateway has these options."""
         server = self.group.servers[name]
         store, clock = self.group.stores[name], self.group.clock
-        gateway = build_gateway(server, store, clock, time_of_day=self.time_of_day)
+        gateway = build_gateway(
+            server, store, clock, time_of_day=self.time_of_day, **options
+        )
         site = build_site(gateway, server, clock, fast_path=self.fast_path)
         self.network.sites[member(name).http] = site
 

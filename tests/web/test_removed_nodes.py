@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from hraftd.common.parsing import ReadLevel
 from hraftd.node.joining.leaderless import QUERY_SECONDS, LeaderlessDiagnosis
 from hraftd.node.web.root import APIS
 from tests.tools.servers import member
@@ -160,6 +161,22 @@ def test_only_reads_at_level_none_keep_working(
     assert cluster.ask("c", "POST", "/v3/kv/range", body).code == 503
     for path in ("/status", "/nodes"):
         assert "with --join" in cluster.ask("c", "GET", path).json["leaderless"]
+
+
+@pytest.mark.parametrize("way", WAYS)
+def test_backup_must_name_level_none_even_if_that_is_the_default(
+    way: Callable[[SiteCluster], None],
+) -> None:
+    """Otherwise a nightly job would keep saving the same old data."""
+    cluster = new_cluster()
+    cluster.serve("c", read_level=ReadLevel.NONE)
+    assert cluster.ask("c", "GET", "/backup").code == 200
+    remove_c(cluster, way)
+    assert cluster.ask("c", "GET", "/key/k").code == 200
+    refusal = cluster.ask("c", "GET", "/backup")
+    assert refusal.code == 503
+    assert "use level=none" in refusal.json["error"]
+    assert cluster.ask("c", "GET", "/backup?level=none").code == 200
 
 
 @pytest.mark.parametrize("way", WAYS)

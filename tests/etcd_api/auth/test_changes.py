@@ -13,6 +13,7 @@ from hraftd.node.etcd_api.execution import EtcdRequests
 from hraftd.node.web.root import Root
 from tests.etcd_api import kv
 from tests.etcd_api.auth import EtcdNode
+from tests.etcd_api.grpc import Client, message
 from tests.web import received
 from tests.web.secure import Connection, request
 
@@ -107,6 +108,29 @@ def test_cached_response_needs_a_lease_even_at_level_none() -> None:
         with patch.object(node.server, "is_fresh", return_value=has_lease):
             connection.channel.dataReceived(read)
         assert bool(connection.transport.value()) == has_lease
+
+
+@pytest.mark.parametrize("has_users", [True, False])
+def test_serializable_shortcut_needs_a_lease_only_with_users(has_users: bool) -> None:
+    """Without a lease, the node may have missed a revocation."""
+    node = EtcdNode()
+    node.call(None, "kv/put", **kv("k"))
+    if has_users:
+        node.enable()
+    client, lease = Client(node), Deferred()
+    metadata = {"token": node.root} if has_users else {}
+    serializable_range = message((1, b"k"), (7, 1))
+    # A connection's first call never takes the shortcut.
+    assert client.call("KV/Range", serializable_range, **metadata).response
+    with (
+        patch.object(node.server, "is_fresh", return_value=False),
+        patch.object(node.server, "read_barrier", return_value=lease),
+    ):
+        call = client.call("KV/Range", serializable_range, **metadata)
+    assert (call.status is None) == has_users
+    lease.callback(node.server.last_applied)
+    client.wait()
+    assert len(call.response[2]) == 1
 
 
 @pytest.mark.parametrize(("change", "code"), [("status", 200), ("tokens/revoke", 401)])
