@@ -3,7 +3,8 @@
 
 The status is 1 if a mutant survives. ``--write`` saves the results in ``found.txt``.
 ``--kept`` first runs the schedule that ``found.txt`` has for a mutant, which is much
-faster while that schedule still finds it.
+faster while that schedule still finds it. A mutant that names a test is run against
+that test instead, and needs no seed.
 """
 
 import os
@@ -17,6 +18,7 @@ from tests.mutants.catalogue import MUTANTS
 from tests.mutants.found import Found, read_found, write_found
 from tests.mutants.planting import (
     check_passes_without_bug,
+    check_test_passes,
     check_up_to_date,
     failing_test,
     hunt,
@@ -78,7 +80,11 @@ def main(arguments: Sequence[str]) -> int:
     found = {one.name: one for one in read_found()}
     survivors = 0
 
-    def poll(mutant: Mutant) -> Found | None:
+    def poll(mutant: Mutant) -> Found | str | None:
+        """Return the schedule or the name of the test that finds a bug, if any."""
+        if mutant.caught_by is not None:
+            check_test_passes(mutant.caught_by)
+            return failing_test(mutant)
         if options.kept and mutant.name in found:
             kept = found[mutant.name]
             check_passes_without_bug(mutant, kept.seed)
@@ -96,7 +102,10 @@ def main(arguments: Sequence[str]) -> int:
         for mutant, one in zip(mutants, threads.map(poll, mutants), strict=True):
             if one is None:
                 survivors += 1
-                sys.stdout.write(f"SURVIVES {options.schedules}: {mutant.name}\n")
+                tried = mutant.caught_by or options.schedules
+                sys.stdout.write(f"SURVIVES {tried}: {mutant.name}\n")
+            elif isinstance(one, str):
+                sys.stdout.write(f"{mutant.name}: {one}\n")
             else:
                 found[mutant.name] = one
                 sys.stdout.write(f"{one.schedules:4} schedules: {mutant.name}\n")

@@ -9,6 +9,7 @@ if the code changes, a test reports that the catalogue is out of date.
 
 from tests.mutants.mutant import Mutant
 from tests.mutants.races import RACE_MUTANTS
+from tests.mutants.rare import RARE_MUTANTS
 from tests.mutants.whole import WHOLE_MUTANTS
 
 _BATCHES = "hraftd.node.gateway.writes.batches"
@@ -270,13 +271,6 @@ MUTANTS = (
         "            return InstallSnapshotResponse(self.current_term, offset)\n",
         "LogCabin 174",
         ("replace", "add", "slow disk", "take snapshot"),
-    ),
-    Mutant(
-        "entries are applied while an installed snapshot is being restored",
-        _OUTBOX,
-        "        if self.to_restore is not None:\n            return ()\n",
-        "",
-        "Raft 7, figure 13",
     ),
     Mutant(
         "a snapshot in progress includes later writes",
@@ -606,4 +600,5 @@ MUTANTS = (
     ),
     *RACE_MUTANTS,
     *WHOLE_MUTANTS,
+    *RARE_MUTANTS,
 )

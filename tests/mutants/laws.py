@@ -9,7 +9,7 @@ LAW_MUTANTS = (
         "RenewLeases(tuple(distinct))",
         "RenewLeases(tuple(sorted(distinct)))",
         "hraftd",
-        law="test_together.py",
+        caught_by="tests/laws/test_together.py",
     ),
     Mutant(
         "a stopping node cancels a slow gRPC call like a stream",
@@ -17,7 +17,7 @@ LAW_MUTANTS = (
         "if stream.is_endless and (is_overdue or stream.is_answered):",
         "if is_overdue or (stream.is_endless and stream.is_answered):",
         "hraftd",
-        law="test_times.py",
+        caught_by="tests/laws/test_times.py",
     ),
     Mutant(
         "a former member joins without the consent of root",
@@ -25,7 +25,7 @@ LAW_MUTANTS = (
         "if applicant is not None and self._lacks_consent(newcomer):",
         "if applicant and applicant.value == 'new' and self._lacks_consent(newcomer):",
         "hraftd",
-        law="test_ways_in.py",
+        caught_by="tests/laws/test_ways_in.py",
     ),
     Mutant(
         "a waiter grants one grace period in all, not one for each handover",
@@ -34,7 +34,7 @@ LAW_MUTANTS = (
         "ends = vars(self).setdefault(self.key, self._seconds() + _GRACE)\n"
         "                await sleep(self._reactor, max(ends - self._seconds(), 0))",
         "hraftd",
-        law="test_times.py",
+        caught_by="tests/laws/test_times.py",
     ),
     Mutant(
         "a late attempt's index is compared with an index of the log",
@@ -42,7 +42,7 @@ LAW_MUTANTS = (
         "since >= self._store.client_index(self._recent_from)",
         "since >= self._recent_from",
         "hraftd",
-        law="test_numbering.py",
+        caught_by="tests/laws/test_numbering.py",
     ),
     Mutant(
         "a follower's lag starts again when it has no leader",
@@ -51,7 +51,7 @@ LAW_MUTANTS = (
         "        if core.leader_id is None:\n"
         "            self.lag, self._log_lag = 0.0, Lag(self._ticks_with_leader)\n",
         "hraftd",
-        law="test_times.py",
+        caught_by="tests/laws/test_times.py",
     ),
     Mutant(
         "a lock that finds its own key counts on it without a renewal",
@@ -59,7 +59,7 @@ LAW_MUTANTS = (
         "found.value == self._value:\n            return Finding.UNCONFIRMED",
         "found.value == self._value:\n            return Finding.GRANTED",
         "hraftd",
-        law="test_ways_in.py",
+        caught_by="tests/laws/test_ways_in.py",
     ),
     Mutant(
         "a table that has forgotten a key ignores where the history starts",
@@ -67,7 +67,7 @@ LAW_MUTANTS = (
         "since >= forgotten and since >= self.history_start",
         "since >= (forgotten or self.history_start)",
         "hraftd",
-        law="test_fill_levels.py",
+        caught_by="tests/laws/test_fill_levels.py",
     ),
     Mutant(
         "a denied mirror deletes only the file that it has written",
@@ -75,7 +75,7 @@ LAW_MUTANTS = (
         "if state.credentials == self._credentials:",
         "if path == self._file and state.credentials == self._credentials:",
         "hraftd",
-        law="test_mirror_caches.py",
+        caught_by="tests/laws/test_mirror_caches.py",
     ),
     Mutant(
         "a hash names the revision at which its scan has ended",
@@ -84,7 +84,7 @@ LAW_MUTANTS = (
         "        latest = self._backend.revision\n"
         "        response = omit_defaults(\n            compact_revision=",
         "hraftd",
-        law="test_fill_levels.py",
+        caught_by="tests/laws/test_fill_levels.py",
     ),
     Mutant(
         "a token keeps its rights until some password changes",
@@ -92,6 +92,6 @@ LAW_MUTANTS = (
         "elif users is self._source[0]:",
         "elif (old := self._source[0]) and {*old.by_digest} == {*users.by_digest}:",
         "hraftd",
-        law="test_revocation.py",
+        caught_by="tests/laws/test_revocation.py",
     ),
 )

@@ -25,5 +25,6 @@ class Mutant:
     seconds: float | None = None
     #: A test module whose ``run(seed)`` finds it, if the simulator seldom does.
     test: str | None = None
-    #: The file in ``tests/laws`` that must detect it, in place of the simulator.
-    law: str | None = None
+    #: The file or the test, as pytest names it, that must detect it in place of the
+    #: simulator.
+    caught_by: str | None = None

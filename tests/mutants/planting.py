@@ -51,7 +51,7 @@ class Verdict:
 
 def check_up_to_date(mutant: Mutant) -> None:
     """
-    Make sure that there is exactly one place where this bug can be planted.
+    Make sure that this bug can be planted in exactly one place, and its test exists.
 
     :raises AssertionError: if not.
     """
@@ -63,6 +63,10 @@ def check_up_to_date(mutant: Mutant) -> None:
         f"the old text occurs {count} times in {mutant.module}; bring the mutant "
         "up to date"
     )
+    if mutant.caught_by is not None:
+        file, *names = mutant.caught_by.split("::")
+        defined = re.findall(r"(?:def|class) (\w+)", Path(file).read_text("utf-8"))
+        assert {*names} <= {*defined}, f"there is no {mutant.caught_by}"
 
 
 class _Loader(SourceFileLoader):
@@ -118,8 +122,25 @@ def check_passes_without_bug(mutant: Mutant, seed: int) -> None:
 
 def failing_test(mutant: Mutant) -> str | None:
     """Return the first quick or medium test that fails with the bug, if one does."""
-    failed = re.search(r"^FAILED (\S+)", _run(mutant, "tested"), re.M)
+    # An error in a test's fixture counts, but an error in importing its file does not.
+    failed = re.search(r"^(?:FAILED|ERROR) (\S+::\S+)", _run(mutant, "tested"), re.M)
     return failed and failed[1]
+
+
+def check_test_passes(test: str) -> None:
+    """
+    Make sure that a test, or a file of tests, passes without any bug.
+
+    :raises RuntimeError: if it does not.
+    """
+    process = subprocess.run(
+        [sys.executable, "-m", "pytest", "-x", "-q", test],
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    if process.returncode:
+        raise RuntimeError(f"{test} fails without it\n{process.stdout[-3000:]}")
 
 
 def _run(mutant: Mutant, how: str, first_seed: int = 0, schedules: int = 1) -> str:
@@ -185,10 +206,10 @@ def _main(number: str, how: str, *numbers: str) -> None:
         _, package, inner, *_ = mutant.module.split(".")
         is_layer = package == "node" and Path("tests", inner).is_dir()
         own = f"tests/{inner if is_layer else package}"
-        paths = [f"tests/laws/{mutant.law}"] if mutant.law else [own, *_FOLDERS]
+        paths = [mutant.caught_by] if mutant.caught_by else [own, *_FOLDERS]
         # hraftd has a pytest plugin, so pytest would import all its modules itself, to
         # rewrite their assertions, and nothing would be planted.
-        options = ["-x", "-rf", "--tb=no", "--assert=plain"]
+        options = ["-x", "-rfE", "--tb=no", "--assert=plain"]
         pytest.main([*options, "-m", "not slow", *dict.fromkeys(paths)])
     else:
         sys.stdout.write(json.dumps(asdict(_run_here(mutant, *map(int, numbers)))))

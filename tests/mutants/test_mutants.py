@@ -8,7 +8,6 @@ import pytest
 
 from tests.mutants.catalogue import MUTANTS, Mutant
 from tests.mutants.found import read_found
-from tests.mutants.laws import LAW_MUTANTS
 from tests.mutants.planting import (
     ALL_MUTANTS,
     check_passes_without_bug,
@@ -38,8 +37,12 @@ def test_simulator_finds_the_mutant_and_reports_the_seed(mutant: Mutant) -> None
     assert verdict.sentence
 
 
-@pytest.mark.parametrize("mutant", LAW_MUTANTS, ids=lambda mutant: mutant.name)
-def test_law_detects_the_mutant(mutant: Mutant) -> None:
+@pytest.mark.parametrize(
+    "mutant",
+    [mutant for mutant in ALL_MUTANTS if mutant.caught_by],
+    ids=lambda mutant: mutant.name,
+)
+def test_named_test_detects_the_mutant(mutant: Mutant) -> None:
     assert failing_test(mutant)
 
 
@@ -50,4 +53,5 @@ def test_simulation_that_catches_a_mutant_passes_on_the_unmodified_code() -> Non
 def test_mutants_have_unique_names_and_are_all_recorded_as_detected() -> None:
     names = [mutant.name for mutant in MUTANTS]
     assert len(set(names)) == len(names)
-    assert [one.name for one in read_found()] == names
+    simulated = [mutant.name for mutant in MUTANTS if not mutant.caught_by]
+    assert [one.name for one in read_found()] == simulated

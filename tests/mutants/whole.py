@@ -92,14 +92,6 @@ WHOLE_MUTANTS = (
         "self._with_own_offset(applied)",
     ),
     _bug(
-        "new bytes overtake pipelined requests that are waiting for a time slice",
-        "node.web.connections.channel",
-        "        self._unread += data\n",
-        "        if self._is_postponed:\n"
-        "            self._unread, data = data, self._unread\n"
-        "        self._unread += data\n",
-    ),
-    _bug(
         "the founder acknowledges writes before the others have joined",
         "server.identity.formation",
         "        if suffix is None:\n",
@@ -121,25 +113,10 @@ WHOLE_MUTANTS = (
         only="one bad node",
     ),
     _bug(
-        "every write waits for a leader that clients cannot reach",
-        "client.failover.endpoints",
-        "if self.suspects.add(address, Suspect(str(error), may_hang(error))):",
-        "if True:",
-        only="one bad node",
-        seconds=20,
-    ),
-    _bug(
         "a lock that does not wait gives up on the cluster after a second",
         "client.locking.acquisition",
         "if self._entry.key and self._other is not None:",
         "if True:",
-    ),
-    _bug(
-        "a watch fails at the first node that has discarded its changes",
-        "client.streams.feed",
-        "self._begin_search(error, request.address)",
-        "raise",
-        only="interrupted saves",
     ),
     _bug(
         "a watch's index falls back between the changes of one entry",
@@ -185,13 +162,6 @@ WHOLE_MUTANTS = (
         only="race recovery",
     ),
     _bug(
-        "a removed node serves backups of its frozen data",
-        "node.gateway.backups.streaming",
-        "availability.require(self.server, Need.DEFAULT_BACKUP)",
-        "pass",
-        only="remove running",
-    ),
-    _bug(
         "a joint recovery ignores the order of the members file",
         "node.recovery",
         "return next(member.id for member in members if member.is_voter)",
@@ -231,14 +201,6 @@ WHOLE_MUTANTS = (
         "    is_local = all(",
         "    is_local = isinstance(request, Txn) or all(",
         only="lagging nodes",
-    ),
-    _bug(
-        "a forwarded write's index gets the follower's earlier offset",
-        "node.gateway.forwarding",
-        "response.addCallback(self._until_applied_locally)",
-        "response.addCallback(lambda it, offset: self._until_applied_locally("
-        "type(it)(it.index, it.result, offset)), self._store.index_offset)",
-        only="disasters",
     ),
     _bug(
         "a write joins a batch that reads the key it changes",
@@ -295,13 +257,6 @@ WHOLE_MUTANTS = (
         "if is_reset:",
     ),
     _bug(
-        "the client takes a 504 to mean that the write had no effect",
-        "client.failover.retry",
-        "            case 503:\n",
-        "            case 503 | 504:\n",
-        only="outages",
-    ),
-    _bug(
         "a renewed lock's validity is counted from the response",
         "client.locking.held_key",
         "self._record_renewal(began)",
@@ -335,12 +290,6 @@ WHOLE_MUTANTS = (
         '"/txn", body).ephemeral("lock")',
         '"/txn", body)',
         only="restore",
-    ),
-    _bug(
-        "a semaphore has one slot too many",
-        "client.locking.targets",
-        "for number in range(limit))",
-        "for number in range(limit + 1))",
     ),
     _bug(
         "a read falls back to the node's own copy without saying so",
@@ -581,20 +530,6 @@ WHOLE_MUTANTS = (
         only="overlaps",
     ),
     _bug(
-        "a read at a revision is refused if a write overtakes it",
-        "node.kv.etcd.past",
-        "if index <= view.revision:",
-        "if index > view.revision:\n                    raise Forgotten\n"
-        "                else:",
-        only="overlaps",
-    ),
-    _bug(
-        "an etcd watch resumes across a change that was forgotten",
-        "node.kv.etcd.resuming",
-        "or not is_complete:\n            return after",
-        "or not is_complete:\n            return self._until",
-    ),
-    _bug(
         "an etcd watch is cancelled because a snapshot was loaded",
         "node.kv.etcd.extras",
         'history.deletions.load(found.get(deletions.MARK, b""))',
@@ -644,13 +579,6 @@ WHOLE_MUTANTS = (
         "(_broken, _outsider, _forming, _lagging, _left_out)",
         "(_broken, _outsider, _forming, _left_out)",
         only="full node",
-    ),
-    _bug(
-        "a leader blames its links for followers with full disks",
-        "server.leadership.failover",
-        "others - self._slow_parts.hung",
-        "others",
-        only="full followers",
     ),
     # Old disks.
     _bug(
@@ -748,13 +676,6 @@ WHOLE_MUTANTS = (
         "node.web.access.etcd_users",
         "await until_fresh(ReadLevel.LEASE)",
         "pass",
-        only="etcd users",
-    ),
-    _bug(
-        "a shortcut serves a serializable read without a lease",
-        "node.etcd_api.grpc.shortcuts",
-        "if needs_lease and level is ReadLevel.LOCAL:",
-        "if False:",
         only="etcd users",
     ),
     _bug(
