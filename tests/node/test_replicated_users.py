@@ -6,6 +6,7 @@ import shutil
 import pytest
 
 from hraftd.node.web.access.login_throttle import FIRST
+from hraftd.node.web.access.user_changes import MAX_USERS_BYTES
 from hraftd.security.adoption import MARKER
 from hraftd.security.credentials import POLL_SECONDS
 from hraftd.security.edits import UserLines
@@ -171,6 +172,15 @@ def test_bad_change_is_refused(cluster, body, status):
     body = {"version": version} | body
     assert cluster.status_for(cluster.admin, "b", "PUT /users", body) == status
     assert cluster.store("a").users is None
+
+
+def test_users_can_be_changed_up_to_their_limit(cluster):
+    stored = cluster.content_for(cluster.admin, "b", "GET /users")
+    for excess, status in (1, 413), (0, 200):
+        comment = "#" * (MAX_USERS_BYTES + excess - len(stored["text"]) - 1)
+        body = {"version": stored["version"], "text": f"{stored['text']}{comment}\n"}
+        assert cluster.status_for(cluster.admin, "b", "PUT /users", body) == status
+    assert len(cluster.store("a").users.text) == MAX_USERS_BYTES
 
 
 def test_only_one_of_two_concurrent_changes_succeeds(cluster):

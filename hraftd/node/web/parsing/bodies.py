@@ -267,8 +267,14 @@ def successor(body: bytes) -> str | None:
 
 def users_change(body: bytes) -> tuple[str, str]:
     """Return the version that ``PUT /users`` replaces, and the new text."""
-    members = json_object(body)
     names = "version", "text"
+    if len(body) > LARGE_BYTES:
+        # A few hundred users are enough for that.
+        too_many = "a change of the users has only the fields version and text"
+        steps = document(body, _PAIRS, 2 * len(names), too_many, LARGE_BYTES)
+        members = run_to_completion(steps)
+    else:
+        members = json_object(body)
     _check_names("a change of the users", members, names)
     for name in names:
         if name not in members:
