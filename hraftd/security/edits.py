@@ -38,7 +38,7 @@ class UserLines:
 
     def __init__(self, text: str, command: str = "hraftd user --cluster") -> None:
         """:param command: how advice spells the command that edits this text."""
-        Users.parse(text, ())
+        self._users = Users.parse(text, ())
         self._lines = text.splitlines()
         self._command = command
 
@@ -46,8 +46,11 @@ class UserLines:
     def text(self) -> str:
         """The edited text, once it has been checked as a whole."""
         text = "".join(f"{line}\n" for line in self._lines)
-        Users.parse(text, ())
+        self._users = Users.parse(text, (), self._users)
         return text
+
+    def _parsed(self) -> Users:
+        return Users.parse(self.text, (), self._users)
 
     def passwords(self) -> list[UserEntry]:
         """Return an entry for each password, and for ``anyone``."""
@@ -63,7 +66,7 @@ class UserLines:
         newest = {entry.name: entry for entry in self.passwords()}
         return [
             evolve(newest[user.name], sha256=sha256(der).hexdigest()[:8])
-            for der, user in Users.parse(self.text, ()).by_certificate.items()
+            for der, user in self._parsed().by_certificate.items()
         ]
 
     def add_user(self, name: str, rights: Sequence[str]) -> str | None:
@@ -126,7 +129,7 @@ class UserLines:
         }
         if but_newest:
             password_line = lines[numbers.pop()]
-            valid = Users.parse(self.text, ()).by_certificate
+            valid = self._parsed().by_certificate
             kept = [each for each in certificates if certificates[each].der in valid]
             if kept:
                 der = certificates.pop(kept[-1]).der

@@ -39,6 +39,9 @@ _ETCD_ATTACHMENTS = "etcd/leased/"
 #: A kind of right, and the decoded text after its colon.
 type Right = tuple[str, str]
 
+#: What some rights allow together, and whether ``admin`` is one of them.
+type Combined = tuple[PrefixRights, bool]
+
 
 def parse_rights(words: Iterable[str]) -> list[Right]:
     """Parse rights with percent-encoded prefixes, or raise :exc:`SecurityError`."""
@@ -102,8 +105,8 @@ def role_in(line: str) -> str | None:
     return first.removeprefix(ROLE) if first.startswith(ROLE) else None
 
 
-def parse_role(line: str) -> list[Right]:
-    """Return the rights on a role's line, or raise :exc:`SecurityError`."""
+def parse_role(line: str) -> Combined:
+    """Return what a role's line allows, or raise :exc:`SecurityError`."""
     first, *words = line.split()
     check_role_name(first.removeprefix(ROLE))
     rights = parse_rights(words)
@@ -111,41 +114,45 @@ def parse_role(line: str) -> list[Right]:
         raise SecurityError(
             "a role cannot include another role; give both roles to the user"
         )
-    # A role that no user could have is a mistake, even while none has it.
-    combine(f"the role {first.removeprefix(ROLE)}", rights, {})
-    return rights
+    return combine(f"the role {first.removeprefix(ROLE)}", rights, {})
 
 
 def combine(
-    owner: str, rights: Iterable[Right], roles: Mapping[str, Sequence[Right]]
-) -> tuple[PrefixRights, bool]:
+    owner: str, rights: Iterable[Right], roles: Mapping[str, Combined]
+) -> Combined:
     """
-    Return what some rights allow together with their roles, and if ``admin`` is one.
+    Return what some rights allow together with their roles.
 
     :param owner: who has the rights, for messages.
     :raises SecurityError: if a role is unknown, or the rights contradict each other.
     """
     found: dict[str, list[str]] = {kind: [] for kind in _KINDS}
     for kind, argument in rights:
-        if kind == "role" and argument not in roles:
-            raise SecurityError(
-                f"{owner} has the unknown role {argument}; create it with 'hraftd role'"
-            )
-        for each, text in roles[argument] if kind == "role" else [(kind, argument)]:
-            found[each].append(text)
-    if found["admin"]:
-        if found["deny"]:
-            raise SecurityError(
-                f"{owner} cannot have both admin and deny, because an administrator "
-                "can change all rights"
-            )
-        return ALL_RIGHTS, True
-    read = tuple(map(_as_stored, found["read"]))
+        found[kind].append(argument)
+    read = tuple(map(_as_stored, found["read"] + found["write"]))
     write = tuple(map(_as_stored, found["write"]))
+    call = tuple(found["call"])
     deny = tuple(map(_as_stored, found["deny"]))
     if any(it.startswith(ETCD_KEYS) or ETCD_KEYS.startswith(it) for it in deny):
         deny += (_ETCD_ATTACHMENTS,)
-    return PrefixRights(read + write, write, tuple(found["call"]), deny), False
+    is_admin = bool(found["admin"])
+    for name in dict.fromkeys(found["role"]):
+        if name not in roles:
+            raise SecurityError(
+                f"{owner} has the unknown role {name}; create it with 'hraftd role'"
+            )
+        role, has_admin = roles[name]
+        read += role.read
+        write += role.write
+        call += role.call
+        deny += role.deny
+        is_admin |= has_admin
+    if is_admin and deny:
+        raise SecurityError(
+            f"{owner} cannot have both admin and deny, because an administrator can "
+            "change all rights"
+        )
+    return ALL_RIGHTS if is_admin else PrefixRights(read, write, call, deny), is_admin
 
 
 def _as_stored(prefix: str) -> str:

@@ -2,16 +2,19 @@
 
 import json
 import shutil
+from unittest.mock import patch
 
 import pytest
 
+from hraftd.node.web.access import rights_history
 from hraftd.node.web.access.login_throttle import FIRST
 from hraftd.node.web.access.user_changes import MAX_USERS_BYTES
 from hraftd.security.adoption import MARKER
 from hraftd.security.credentials import POLL_SECONDS
 from hraftd.security.edits import UserLines
+from hraftd.security.grammar import combine
 from hraftd.security.tokens import Tokens
-from hraftd.security.users import Users
+from hraftd.security.users import Users, user_line
 from tests.laws.nodes import etcd
 from tests.laws.users import Credentials, ReplicatedUsers, with_password
 from tests.laws.wires import HttpWire
@@ -181,6 +184,24 @@ def test_users_can_be_changed_up_to_their_limit(cluster):
         body = {"version": stored["version"], "text": f"{stored['text']}{comment}\n"}
         assert cluster.status_for(cluster.admin, "b", "PUT /users", body) == status
     assert len(cluster.store("a").users.text) == MAX_USERS_BYTES
+
+
+def test_nodes_work_only_on_the_user_who_has_changed(cluster):
+    cluster.change(lambda it: [it.add_user(f"user{n}", ["read"]) for n in range(50)])
+    cluster.wait(0.2)
+    stored = cluster.content_for(cluster.admin, "a", "GET /users")
+    text = f"{stored['text']}{user_line('new', 'password', ['write'])}\n"
+    body = {"version": stored["version"], "text": text}
+    prefixes = rights_history._Prefixes
+    with (
+        patch("hraftd.security.users.combine", wraps=combine) as parsed,
+        patch.object(rights_history, "_Prefixes", wraps=prefixes) as recorded,
+    ):
+        assert cluster.status_for(cluster.admin, "a", "PUT /users", body) == 200
+        cluster.wait(0.2)
+    nodes = len(cluster.nodes)
+    # One node has also checked the text before it proposed the change.
+    assert (parsed.call_count, recorded.call_count) == (nodes + 1, nodes)
 
 
 def test_only_one_of_two_concurrent_changes_succeeds(cluster):

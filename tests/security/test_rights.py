@@ -149,6 +149,38 @@ def test_invalid_rights_reject_the_whole_text(text, reason):
         Users.parse(f"{text}\n", ())
 
 
+def test_earlier_users_never_change_the_result_of_parsing():
+    rng = Random(1)
+    rights = "read:a", "write:b", "deny:a/b", "admin"
+    choices = [
+        [f"role:dev {right}" for right in rights],
+        [f"role:ops {right}" for right in rights],
+        *(
+            [
+                f"{user} {right}"
+                for right in (*rights, "role:%64ev", "role:ops role:dev")
+            ]
+            for user in (f"u {DIGEST}", f"v {DIGEST}", f"u {'1' * 64}", "anyone -")
+        ),
+    ]
+
+    def outcome(text, earlier):
+        try:
+            return Users.parse(text, (), earlier)
+        except SecurityError as error:
+            return str(error)
+
+    lines, earlier = [""] * len(choices), None
+    for _ in range(1000):
+        place = rng.randrange(len(choices))
+        lines[place] = rng.choice(["", *choices[place]])
+        text = "".join(f"{line}\n" for line in lines)
+        found = outcome(text, earlier)
+        assert found == outcome(text, None)
+        if isinstance(found, Users):
+            earlier = found
+
+
 def test_roles_are_added_replaced_and_removed_in_place():
     start = f"# a comment\nrole {DIGEST} read:role:x call:deny\n"
     assert not needs_roles(start)

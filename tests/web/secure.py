@@ -58,7 +58,7 @@ class Directory:
             tell()
 
     def follow_cluster(self, texts: tuple[str, str]) -> None:
-        self.use(Users.parse(texts[0], ["admin" + SECRET]))
+        self.use(Users.parse(texts[0], ["admin" + SECRET], self.current.users))
 
     def on_change(self, tell: Callable[[], object]) -> None:
         self._listeners.append(tell)

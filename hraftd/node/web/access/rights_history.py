@@ -32,14 +32,13 @@ from hraftd.security.users import ADMIN, User
 from hraftd.server.requests.refusals import Refusal
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Container, Mapping
 
     from twisted.internet.interfaces import IReactorTime
 
     from hraftd.common.markers import MarkerFile
     from hraftd.node.gateway.gateway import Gateway
     from hraftd.security.credentials import NodeSecurity
-    from hraftd.security.users import Users
     from hraftd.server.raft_server import RaftServer
 
 #: Returns whether a user's rights allow a read.
@@ -102,6 +101,8 @@ class RightsHistory:
         self._clock = clock
         self._marker = marker
         self._readers = self._load()
+        #: The users that those records describe, by their passwords' digests.
+        self._users: dict[str, User] = {}
         #: The changes that have no index yet.
         self._pending: list[_Change] = []
         self._is_unsaved = self._is_settling = False
@@ -164,11 +165,17 @@ class RightsHistory:
         if index is not None:
             # The cluster has adopted the file, or else its users no longer matter.
             self._set_index(self._pending, index)
-        earlier = self._readers
-        self._readers = _readers_of(self._security.current.users)
+        users = self._security.current.users
+        before, self._users = self._users, {"-": users.anyone, **users.by_digest}
         if index == 0:
+            self._readers = _readers_of(self._users, skipped=())
             return
-        for name, reader in self._readers.items():
+        earlier = self._readers
+        # This runs in one turn of the reactor, and most changes concern one user.
+        same = _unchanged_names(before, self._users)
+        changed = _readers_of(self._users, skipped=same)
+        self._readers = {name: earlier[name] for name in same} | changed
+        for name, reader in changed.items():
             old = earlier.get(name)
             if old is None or old.digests.isdisjoint(reader.digests):
                 # Only the name may be the same.
@@ -232,10 +239,19 @@ class RightsHistory:
         return {}
 
 
-def _readers_of(users: Users) -> dict[str, _Reader]:
+def _unchanged_names(before: Mapping[str, User], after: Mapping[str, User]) -> set[str]:
+    """Return the users whose lines have not been added, removed or parsed again."""
+    added = {it.name for digest, it in after.items() if before.get(digest) is not it}
+    removed = {it.name for digest, it in before.items() if after.get(digest) is not it}
+    return {it.name for it in after.values()} - added - removed - {ADMIN}
+
+
+def _readers_of(
+    users: Mapping[str, User], skipped: Container[str]
+) -> dict[str, _Reader]:
     readers = defaultdict[str, _Reader](_Reader)
-    for digest, user in ("-", users.anyone), *users.by_digest.items():
-        if user.name != ADMIN:
+    for digest, user in users.items():
+        if user.name != ADMIN and user.name not in skipped:
             rights = user.rights.own_api
             readers[user.name].digests.add(digest)
             readers[user.name].rights |= {_Prefixes(rights.read, rights.deny)}

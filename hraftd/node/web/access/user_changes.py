@@ -77,8 +77,10 @@ class UserChanges:
         if len(text.encode()) > MAX_USERS_BYTES:
             limit = f"{MAX_USERS_BYTES >> 20} MiB"
             raise Refusal(ErrorCode.TOO_LARGE, f"the users may take at most {limit}")
+        file_users = self._context.file_users
+        assert file_users is not None
         try:
-            Users.parse(text, ())
+            Users.parse(text, (), file_users.security.current.users)
         except SecurityError as error:
             raise invalid(str(error)) from None
         await self._gateway.until_fresh(_LINEARIZABLE)
