@@ -9,6 +9,8 @@ nodes of 2.0.0 ignore it, and still serve a listing that the user may read as a 
 from __future__ import annotations
 
 import sys
+from bisect import bisect_right
+from functools import cached_property
 from typing import TYPE_CHECKING
 
 from attrs import frozen
@@ -64,9 +66,14 @@ class ReadablePart:
         """
         if self._is_readable(key):
             return None
-        ends = [it + _LAST for it in self.rights.deny if key.startswith(it)]
-        starts = [just_before(it) for it in self.rights.read if it > key]
+        ends = [it + _LAST for it in self.rights.denied_above(key)]
+        later = bisect_right(self._granted, key)
+        starts = map(just_before, self._granted[later : later + 1])
         return max(key, min([*ends, *starts, self.prefix + _LAST]))
+
+    @cached_property
+    def _granted(self) -> list[str]:
+        return sorted(self.rights.read)
 
     def left_out(self) -> str | None:
         """Describe the other keys, whether or not any exist; ``None`` if none can."""
