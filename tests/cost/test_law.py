@@ -8,7 +8,7 @@ cost that is the product of two numbers, it derives both from the size.
 
 import pytest
 
-from tests.cost import client, entries, keys, ranges, users, watches
+from tests.cost import client, entries, keys, lasting, ranges, users, watches
 from tests.cost.meter import Meter
 
 pytestmark = pytest.mark.medium
@@ -34,6 +34,12 @@ OPERATIONS = [
     (client.hand_over_a_slot_ahead_of_waiters, 100, CONSTANT),
     (client.find_a_lock_free_behind_waiters, 40, CONSTANT),
     (users.log_in_and_write_beside_users, 10, CONSTANT),
+    (users.parse_users_with_a_long_role, 20, LINEAR),
+    (users.list_beside_denied_prefixes, 100, CONSTANT),
+    (users.list_between_denied_prefixes, 50, LINEAR),
+    (lasting.read_a_history_beside_changes, 100, CONSTANT),
+    (lasting.erase_a_key_beside_changes, 100, CONSTANT),
+    (lasting.keep_and_drop_a_prefix_beside_changes, 100, CONSTANT),
     (keys.put_and_get_beside_keys, 500, CONSTANT),
     (keys.hash_all_keys, 500, LINEAR),
     (keys.renew_and_revoke_beside_leases, 15, CONSTANT),

@@ -33,7 +33,9 @@ def page_of_changes(
 
     :param since: leave out the changes that are known to precede this time.
     """
-    changes = store.lasting.changes()
+    changes = store.lasting.few_changes(scopes, store.tuning.lasting_page_items)
+    if changes is None:
+        changes = store.lasting.changes()
     prefixes = tuple(it.text for it in scopes if it.is_prefix)
     keys = {it.text for it in scopes}
     page: list[Change] = []

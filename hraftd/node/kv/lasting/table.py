@@ -14,6 +14,7 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from itertools import batched, chain
+from operator import attrgetter
 from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
@@ -47,6 +48,9 @@ _SEARCHED_BYTES = 8 << 20
 
 #: The commands that change keys which they name.
 _WRITES = frozenset((Set, Delete, Transaction, MarkedTransaction, Batch))
+
+#: The order in which changes are recorded.
+_ORDER = attrgetter("index", "number", "key")
 
 
 class Moment(NamedTuple):
@@ -173,6 +177,16 @@ class LastingHistory:
         """Yield the keys that have changes and a prefix, in order after a key."""
         return (key for key, _ in self._sorted.items(prefix, after))
 
+    def few_changes(self, scopes: Iterable[Scope], most: int) -> list[Change] | None:
+        """Return the changes of some keys, oldest first; ``None`` if there are more."""
+        keys = (self.keys(it.text, "") if it.is_prefix else (it.text,) for it in scopes)
+        found: set[Change] = set()
+        for key in chain.from_iterable(keys):
+            found.update(self.changes_of(key))
+            if len(found) > most:
+                return None
+        return sorted(found, key=_ORDER)
+
     def complete_after(self, scope: Scope) -> Moment | None:
         """Return when the last missing change happened; ``None`` if it is not kept."""
         kept = [end for it, end in self._kept.items() if scope.text.startswith(it)]
@@ -246,12 +260,12 @@ class LastingHistory:
     def after(
         self, index: int, command: KeepHistory | EraseHistory
     ) -> Generator[None, None, LastingHistory]:
-        """Return the table that a command leaves, without changing this table."""
+        """Return the table that a command leaves. Until then, nothing changes."""
         now = Moment(index, command.time)
         if isinstance(command, EraseHistory):
             scopes = command.scopes
-            erased = yield from self._copy(
-                self._kept, lambda key: not any(it.includes(key) for it in scopes)
+            erased = yield from self._without(
+                scopes, lambda key: not any(it.includes(key) for it in scopes)
             )
             for scope in scopes:
                 erased.add_gap(Gap(scope, now, is_erasure=True))
@@ -269,21 +283,39 @@ class LastingHistory:
             start = min(map(self._kept.__getitem__, wider), default=now)
             kept = self._kept | {command.prefix: start}
         prefixes = tuple(kept)
-        return (yield from self._copy(kept, lambda key: key.startswith(prefixes)))
+        dropped = () if command.is_kept else (Scope(command.prefix),)
+        table = yield from self._without(dropped, lambda key: key.startswith(prefixes))
+        table._keep(kept)
+        return table
 
-    def _copy(
-        self, kept: dict[str, Moment], stays: Callable[[str], bool]
+    def _without(
+        self, scopes: Iterable[Scope], stays: Callable[[str], bool]
     ) -> Generator[None, None, LastingHistory]:
-        """Return a table with other prefixes, and only the changes of some keys."""
+        """
+        Return a table without the changes of some keys, which all lie in ``scopes``.
+
+        That is this table if one step is enough, and otherwise a copy, so that readers
+        never see a part of the removal.
+        """
+        if (few := self.few_changes(scopes, self._tuning.many_keys)) is not None:
+            for change in few:
+                if not stays(change.key):
+                    self._remove(change)
+                    self._overflows.pop(change.key, None)
+            return self
         copy = LastingHistory(self._tuning)
         overflows = {key: end for key, end in self._overflows.items() if stays(key)}
-        copy._load_head(_Head(kept, overflows, self._gaps))
+        copy._load_head(_Head(self._kept, overflows, self._gaps))
         for some in batched(self.changes(), self._tuning.step_keys, strict=False):
             for change in some:
                 if stays(change.key):
                     copy._insert(change)
             yield
         return copy
+
+    def _keep(self, kept: dict[str, Moment]) -> None:
+        self._kept = dict(sorted(kept.items()))
+        self.prefixes = tuple(self._kept)
 
     # Snapshots.
 
@@ -308,8 +340,7 @@ class LastingHistory:
             raise CodecError("the snapshot's history is malformed") from error
 
     def _load_head(self, head: _Head) -> None:
-        self._kept = dict(sorted(head.kept.items()))
-        self.prefixes = tuple(self._kept)
+        self._keep(head.kept)
         self._overflows = head.overflows
         for gap in head.gaps:
             self.add_gap(gap)
