@@ -52,6 +52,10 @@ async def _concurrently[T](work: Iterable[Coroutine[Any, Any, T]]) -> list[T]:
         error.subFailure.raiseException()
 
 
+def _without_locks(page: Page) -> dict[str, str]:
+    return {item.key: item.value for item in page.items if item.ephemeral != "lock"}
+
+
 class _PrefixMirror(Mirror):
     """A mirror without locks, whose cache is shared with those of other prefixes."""
 
@@ -167,6 +171,31 @@ class PrefixMirrors:
             prefix, after=last, limit=1, level="linearizable", timeout=timeout
         )
 
+    async def read_one_page(self) -> State | None:
+        """
+        Return the keys if a single response has them all, without loading the mirrors.
+
+        A mirror opens a watch, whose imports take a sixth of a short command's time.
+        """
+        if len(self._mirrors) > 1:
+            return None
+        try:
+            page = await self._list(self._mirrors[0])
+        except Unavailable:
+            # Large values may take too long on a slow link, where a mirror succeeds.
+            return None
+        if page.more:
+            return None
+        return State(MirrorState(_without_locks(page)), index=page.index)
+
+    async def _list(
+        self, mirror: Mirror, after: str | None = None, at: Page | None = None
+    ) -> Page:
+        limit = self._client._session.page_keys
+        return await self._client.list(
+            mirror._prefix, after=after, at=at, limit=limit, level="linearizable"
+        )
+
     async def one_state(self) -> State:
         """Return the keys at the latest index that any mirror has reached."""
         if not self.is_loaded:
@@ -190,17 +219,8 @@ class PrefixMirrors:
         await mirror.wait_for(at.index)
         if mirror._now() is keys and mirror._cluster == at.cluster:
             return keys.as_dict()
-
         # The mirror's changes may be later than the index.
-        async def read(after: str | None) -> Page:
-            limit = self._client._session.page_keys
-            return await self._client.list(
-                mirror._prefix, after=after, at=at, limit=limit, level="linearizable"
-            )
-
-        return {
-            item.key: item.value
-            async for page in pages(read)
-            for item in page.items
-            if item.ephemeral != "lock"
-        }
+        listed = {}
+        async for page in pages(lambda after: self._list(mirror, after, at)):
+            listed |= _without_locks(page)
+        return listed

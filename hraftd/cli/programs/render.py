@@ -47,7 +47,10 @@ async def render(client: Client, options: Namespace, screen: Screen) -> int:
         if options.output.samefile(options.template):
             raise CommandError(USAGE, "the output would overwrite the template")
     prefixes = [_split_name(typed)[1] for typed in options.prefix]
-    settings = Settings(client, options, prefixes, _optional_prefixes(options))
+    optional = _optional_prefixes(options)
+    settings = Settings(
+        client, options, prefixes, optional, follows_changes=options.watch
+    )
     try:
         await _Renderer(template, settings, options, screen).run()
     except CommandError as stop:

@@ -73,7 +73,9 @@ class _Runner:
         self._lock = None
         if (name := options.one_at_a_time) is not None:
             self._lock = client.lock(name, _LOCK_TTL, holder=holder_name())
-        self._settings = Settings(client, options, options.env)
+        self._settings = Settings(
+            client, options, options.env, follows_changes=options.restart
+        )
         #: Whether the program has passed ``--ready``. A restart has the lock till then.
         self._is_ready = False
         #: The values to go back to if it does not pass.

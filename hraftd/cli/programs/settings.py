@@ -72,9 +72,17 @@ class Settings:
         options: Namespace,
         prefixes: Sequence[str],
         optional: Collection[str] = (),
+        *,
+        follows_changes: bool,
     ) -> None:
-        """:param optional: the ``prefixes`` that may be empty in any case."""
+        """
+        Prepare the mirrors and the cache.
+
+        :param optional: the ``prefixes`` that may be empty in any case.
+        :param follows_changes: whether the command needs more than the first state.
+        """
         self._client = client
+        self._follows_changes = follows_changes
         self._options = options
         self._prefixes = [
             stored_prefix(complete_prefix(typed, is_literal=options.literal))
@@ -115,6 +123,9 @@ class Settings:
             self.cached = State(keys, cache.source_cluster)
         try:
             await self._probe()
+            needs_mirrors = self._follows_changes or cache is not None
+            if not needs_mirrors and (state := await self._mirrors.read_one_page()):
+                return state
             await self._mirrors.load()
             # A mirror that is behind catches up only while it is followed.
             self._mirrors.follow(on_lost, has_cache=cache is not None)

@@ -8,6 +8,7 @@ import pytest
 from twisted.internet.defer import Deferred, fail
 
 from hraftd.cli.exit_codes import NOT_RUN
+from hraftd.cli.programs.prefix_mirrors import PrefixMirrors
 from hraftd.cli.programs.settings_cache import SettingsFile
 from hraftd.client import Client, NotAuthenticated, Unavailable, watching
 from hraftd.client.failover.cluster_pin import ANY
@@ -43,6 +44,28 @@ def variables(world, line, seconds=3):
 
 def settings_file(*prefixes, addresses=ADDRESSES, authorization=None):
     return SettingsFile(CACHE, prefixes, addresses, authorization)
+
+
+@pytest.mark.parametrize(
+    ("page_keys", "is_slow", "streams"), [(3, False, 0), (2, False, 1), (3, True, 1)]
+)
+def test_single_run_opens_a_watch_only_if_one_page_does_not_bring_its_keys(
+    world, monkeypatch, page_keys, is_slow, streams
+):
+    world.type("set db/a 1", "set db/host 2", "set db/password 3")
+    sent = []
+    send, list_keys = StreamRequest.send, PrefixMirrors._list
+
+    def list_page(mirrors, *arguments):
+        if is_slow:
+            return fail(Unavailable("timed out"))
+        mirrors._client._session.page_keys = page_keys
+        return list_keys(mirrors, *arguments)
+
+    monkeypatch.setattr(StreamRequest, "send", lambda *it: sent.append(it) or send(*it))
+    monkeypatch.setattr(PrefixMirrors, "_list", list_page)
+    assert variables(world, "run --env db") == ("2", "3")
+    assert len(sent) == streams
 
 
 def test_prefix_that_changes_while_it_catches_up_is_read_at_the_index(
@@ -133,7 +156,7 @@ def test_start_does_not_hang_if_reads_work_but_watches_do_not(world, monkeypatch
     world.type("set db/host new")
     monkeypatch.setattr(StreamRequest, "send", lambda *_: fail(Unavailable("")))
     assert variables(world, BOTH) == ("old", "old")
-    assert world.shell.run("run --env db -- program").status == NOT_RUN
+    assert world.shell.run("run --env db --env login -- program").status == NOT_RUN
 
 
 @pytest.mark.parametrize("start", [b"precious", b"hraftd mirror cache 2 00000000\n"])
