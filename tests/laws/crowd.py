@@ -10,6 +10,7 @@ from attrs import define
 from hpack import Decoder
 from twisted.internet.protocol import ClientFactory, Protocol
 
+from hraftd.common.overload.load_shedder import LoadShedder
 from hraftd.node.kv.store import KeyValueStore
 from hraftd.node.web.watching.watcher import Watcher
 from hraftd.replicated.journal.replica import Replica
@@ -58,6 +59,18 @@ def charge_for_work(cluster, monkeypatch, *, per_key, per_listing=0.0, per_call=
     monkeypatch.setattr(Replica, "_run", run_slowly)
     for name in cluster.names:
         cluster.program(name).cost = 0.00001
+
+
+def charge_for_refusals(cluster, monkeypatch, seconds):
+    """Make each request that is refused in a flood take so many seconds."""
+    refuses = LoadShedder.refuses
+
+    def refuse_slowly(self, backlog):
+        if is_refused := refuses(self, backlog):
+            _spend(cluster, seconds)
+        return is_refused
+
+    monkeypatch.setattr(LoadShedder, "refuses", refuse_slowly)
 
 
 def charge_for_handshakes(cluster, monkeypatch, seconds):

@@ -50,6 +50,8 @@ class VirtualCluster:
     """Starts, kills and wipes nodes, and uses them through HTTP or a client."""
 
     tuning = DEFAULT_TUNING
+    #: Whether the nodes run their main loop for Linux, instead of Twisted's.
+    is_optimized = False
 
     def __init__(
         self, directory: Path, names: str = "abc", *, has_class: bool = False
@@ -93,6 +95,8 @@ class VirtualCluster:
         options.parseOptions([])
         assert options.settings is not None
         reactor = SimulatedReactor(self.network, name, host_of(name))
+        if self.is_optimized:
+            reactor.use_optimized_loop()
 
         def new_storage(path: Path, node_id: str, *_: object, **__: object) -> Any:
             self._parts[name] = reactor, SimulatedStorage(path, node_id, reactor)

@@ -33,6 +33,11 @@ _SLICE_SECONDS = 0.002
 #: wait to be read count too, because in a flood, refusals keep the tasks few.
 _LONG_QUEUE = 256
 
+#: While a flood waits in the sockets, they get this many times as long as the latest
+#: slice. Probes and gRPC calls need slices too, so the pause has a limit, in seconds.
+_FLOOD_PAUSE_FACTOR = 10
+_MAX_FLOOD_PAUSE = 0.1
+
 
 @define(eq=False)
 class SlowWork:
@@ -65,7 +70,8 @@ class TimeSlicer:
 
         :param max_slice: while work is waiting, a slice lasts as long as everything
             else has since the last slice, up to this many seconds.
-        :param load_shedder: is told about the work that is abandoned.
+        :param load_shedder: is told about the work that is abandoned, and knows whether
+            there is a flood.
         :param new_flows_first: whether work goes first if none of its kind is waiting.
         """
         self._clock = clock
@@ -142,7 +148,24 @@ class TimeSlicer:
             self._is_scheduled = True
             self._clock.callLater(0, self._run_slice)
 
+    def _yields_to_sockets(self) -> bool:
+        """
+        Return whether the next slice must wait, so that a flood is refused first.
+
+        Other clients wait in the same line of sockets as the flood: a probe waits there
+        to be accepted, to be read, and to get its response. Short slices alone do not
+        keep that line moving, because a single listing can outlast several of them.
+        """
+        if self._load_shedder is None or not count_unserved(self._clock):
+            return False
+        now = self._clock.seconds()
+        pause = min(_FLOOD_PAUSE_FACTOR * (self._ended - self._begun), _MAX_FLOOD_PAUSE)
+        return now < self._load_shedder.flood_until and now < self._ended + pause
+
     def _run_slice(self) -> None:
+        if self._yields_to_sockets():
+            self._clock.callLater(0, self._run_slice)
+            return
         self._begun = self._clock.seconds()
         backlog = len(self._waiting) + count_unserved(self._clock)
         longest = self._max_slice if backlog < _LONG_QUEUE else 0.0
