@@ -220,7 +220,7 @@ class PrefixMirrors:
         if mirror._now() is keys and mirror._cluster == at.cluster:
             return keys.as_dict()
         # The mirror's changes may be later than the index.
-        listed = {}
+        listed: dict[str, str] = {}
         async for page in pages(lambda after: self._list(mirror, after, at)):
             listed |= _without_locks(page)
         return listed
