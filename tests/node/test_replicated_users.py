@@ -186,11 +186,18 @@ def test_users_can_be_changed_up_to_their_limit(cluster):
     assert len(cluster.store("a").users.text) == MAX_USERS_BYTES
 
 
-def test_nodes_work_only_on_the_user_who_has_changed(cluster):
-    cluster.change(lambda it: [it.add_user(f"user{n}", ["read"]) for n in range(50)])
+def test_nodes_work_only_on_the_users_who_have_changed(cluster):
+    def add_users(users):
+        for role, members in ("many", 50), ("few", 1):
+            users.set_role(role, ["read"])
+            for number in range(members):
+                users.add_user(f"{role}{number}", [f"role:{role}"])
+
+    cluster.change(add_users)
     cluster.wait(0.2)
     stored = cluster.content_for(cluster.admin, "a", "GET /users")
-    text = f"{stored['text']}{user_line('new', 'password', ['write'])}\n"
+    text = stored["text"].replace("role:few read", "role:few write")
+    text += f"{user_line('new', 'password', ['write'])}\n"
     body = {"version": stored["version"], "text": text}
     prefixes = rights_history._Prefixes
     with (
@@ -201,7 +208,7 @@ def test_nodes_work_only_on_the_user_who_has_changed(cluster):
         cluster.wait(0.2)
     nodes = len(cluster.nodes)
     # One node has also checked the text before it proposed the change.
-    assert (parsed.call_count, recorded.call_count) == (nodes + 1, nodes)
+    assert (parsed.call_count, recorded.call_count) == (2 * (nodes + 1), 2 * nodes)
 
 
 def test_only_one_of_two_concurrent_changes_succeeds(cluster):
