@@ -101,6 +101,14 @@ def test_dropped_history_is_gone(shell):
     assert shell.run("history flags/").out == ""
 
 
+def test_advice_for_a_deleted_key_keeps_that_key(shell):
+    shell.run("set mode on")
+    shell.run("delete mode")
+    shell.run(shell.run("history mode").err.partition("run: hraftd ")[2])
+    shell.run("set mode off")
+    assert shell.run("history mode").out.endswith("(none) -> off\n")
+
+
 def test_keeping_a_single_key_needs_literal(shell):
     shell.run("set mode on")
     assert "--literal" in shell.run("history mode --keep").err

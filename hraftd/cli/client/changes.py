@@ -63,8 +63,13 @@ async def watch(client: Client, options: Namespace, screen: Screen) -> int:
     return DONE
 
 
-async def recent_history(client: Client, options: Namespace, screen: Screen) -> None:
-    """Print the changes that the nodes still have in memory, up to the present."""
+async def recent_history(client: Client, options: Namespace, screen: Screen) -> bool:
+    """
+    Print the changes that the nodes still have in memory, up to the present.
+
+    :return: whether the prefix itself is one of the changed keys.
+    """
+    is_key = False
     selection = Selection("history", options, screen)
     end = (await client.list(options.prefix, limit=1, level=options.level)).index
     changes = await _oldest_watch(client, options, end)
@@ -76,7 +81,9 @@ async def recent_history(client: Client, options: Namespace, screen: Screen) -> 
             while (event := changes.take()) is not None:
                 if event.index <= end and selection.includes(event):
                     _print(event, options, screen)
+                    is_key |= event.key == options.prefix
     screen.error(f"hraftd history: complete from index {start}")
+    return is_key
 
 
 async def _oldest_watch(client: Client, options: Namespace, end: int) -> Watch:

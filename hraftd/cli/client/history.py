@@ -60,8 +60,11 @@ async def history(client: Client, options: Namespace, screen: Screen) -> int:
     )
     if options.since:
         raise CommandError(FAILED, f"only the lasting history has times; {advice}")
-    await recent_history(client, options, screen)
+    was_key = await recent_history(client, options, screen)
     if not options.recent:
+        if was_key and is_outside:
+            # The key may have been deleted since.
+            advice = _advice(typed, kept, is_literal=True)
         screen.error(f"hraftd history: these changes are only in memory; {advice}")
     return DONE
 
