@@ -64,7 +64,42 @@ class Correction:
 
 _NOTICE = "a command may add a notice on standard error"
 
+#: A new cluster of 3.0.0 begins with one more entry. The first two edits let a printed
+#: index be that much higher, and the others raise those that a reader copies from it.
+_HIGHER_INDEXES = (
+    ("tests/integration/terminal.py", "_FIRST_WRITE = 8", "_FIRST_WRITE = 3"),
+    ("tests/integration/terminal.py", "_more_entries = 0", "_more_entries = 1"),
+    ("docs/reference/command-line.rst", "--if-index 10", "--if-index 11"),
+    ("docs/reference/command-line.rst", "--after 11", "--after 12"),
+    (
+        "docs/reference/http-api.rst",
+        r'\"9\"" localhost:11000/key/config -d "debug = t',
+        r'\"10\"" localhost:11000/key/config -d "debug = t',
+    ),
+    ("docs/reference/http-api.rst", "&at=13", "&at=14"),
+    ("docs/reference/http-api.rst", "&after=13", "&after=14"),
+    ("docs/reference/http-api.rst", "Since: 18", "Since: 19"),
+)
+
 CORRECTIONS = (
+    *(Correction("2.0.0", *it, "no index is promised") for it in _HIGHER_INDEXES),
+    Correction(
+        "2.0.0",
+        "docs/reference/cluster-api.rst",
+        '"users": null, "admin_passwords": null,\n'
+        '     "trusted_cas": null, "issuing_ca": null, "etcd_auth": null,',
+        '"users": null, "users_revision": null, "admin_passwords": null,\n'
+        '     "trusted_cas": null, "issuing_ca": null, "etcd_auth": null,\n'
+        '     "etcd_flags": false,',
+        "a release may add a field to a response",
+    ),
+    Correction(
+        "2.0.0",
+        "docs/reference/command-line.rst",
+        "$ hraftd history lock\n",
+        "$ hraftd history lock 2>&1 | grep -v 'only in memory'\n",
+        _NOTICE,
+    ),
     Correction(
         "2.0.0",
         "docs/reference/security.rst",
