@@ -144,5 +144,5 @@ class ReplicaMonitor:
 
     def _set_mark(self, name: MarkerName, is_set: bool) -> None:
         # Even without the file, a node is compared soon after it starts.
-        cluster_id = self._server.cluster_id or ""
-        MarkerFile(self._data_dir, name).try_to_set(cluster_id if is_set else None)
+        content = self._server.cluster_id if is_set else None
+        MarkerFile(self._data_dir, name).try_to_set(content)
