@@ -100,7 +100,7 @@ class TestSettings:
             *("--join", "a:5, b:6,:7", "--on-follower", "redirect"),
             *("--nonvoter", "--read-level", "linearizable"),
             *("--snapshot-threshold", "1000", "--snapshot-trailing=1"),
-            *("--max-key-bytes", "100", "--max-value-bytes=200", "/data"),
+            *("--max-key-bytes", "100", "--max-value-bytes=8388508", "/data"),
         )
         assert settings.me == Server(
             "node1", "[2001:db8::1]:4", "db1.example.org:3", Suffrage.NONVOTER
@@ -114,7 +114,8 @@ class TestSettings:
             threshold_entries=1000, trailing_entries=1
         )
         assert settings.limits.max_key_bytes == 100
-        assert settings.limits.max_value_bytes == 200
+        # Together, they may fill a request.
+        assert settings.limits.max_value_bytes == settings.limits.max_body_bytes - 100
         assert settings.data_dir == Path("/data")
 
     def test_join_option_is_repeatable(self) -> None:

@@ -102,6 +102,28 @@ def test_writes_are_audited_and_reads_are_not() -> None:
         assert line_of(audited, method, fields) is None
 
 
+A_KEY = {"key": b64("a")}
+A_RANGE = A_KEY | {"range_end": b64("b")}
+
+
+@pytest.mark.parametrize(
+    ("method", "fields", "keys", "ranges"),
+    [
+        ("kv/put", A_KEY, ["etcd/key/a"], []),
+        ("kv/range", A_KEY, ["etcd/key/a"], []),
+        ("kv/deleterange", A_RANGE, [], [["etcd/key/a", "etcd/key/b"]]),
+        ("kv/range", A_RANGE, [], [["etcd/key/a", "etcd/key/b"]]),
+    ],
+)
+def test_denied_request_is_audited_with_the_key_or_range_that_it_asked_for(
+    method: str, fields: dict, keys: list, ranges: list
+) -> None:
+    audited = Audited(is_secure=True)
+    line = audited.ask(f"POST /v3/{method}", "app", json.dumps(fields))
+    assert (line["outcome"], line["status"]) == ("refused", 403)
+    assert (line["keys"], line.get("ranges", [])) == (keys, ranges)
+
+
 def test_failed_login_is_written_to_the_audit_log() -> None:
     guess = {"name": "app", "password": "guess"}
     line = line_of(Audited(is_secure=True), "auth/authenticate", guess)

@@ -140,6 +140,12 @@ class VersionTests(LinksTestCase):
         assert self.logged().count("refused n1 at 127.0.0.1: it is too old") == 1
         assert self.links(*servers(n2=12002), instance="upgraded").is_linked("n2")
 
+    def test_only_the_latest_exclusions_are_remembered(self) -> None:
+        names = [f"m{number}" for number in range(inbound.MAX_REFUSALS)]
+        for name in *names, names[0], "newest":
+            self.factory.exclude(name, "old", "it is too old")
+        assert set(self.factory.excluded) == {*names, "newest"} - {names[1]}
+
     def test_caller_with_an_older_wire_version_is_refused(self) -> None:
         links = self.links(*servers(n2=12002), versions=lambda: Versions(newest=5))
         assert not links.is_linked("n2")

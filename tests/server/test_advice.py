@@ -4,7 +4,7 @@ import pytest
 
 from hraftd.raft.errors import ConflictingHistory
 from hraftd.raft.messages import AppendEntries, Entry
-from hraftd.server.advice import advise_client
+from hraftd.server.advice import advise_client, advise_old_applicant
 from hraftd.server.problems import without_leader
 from tests.tools.servers import ServerGroup
 
@@ -40,3 +40,12 @@ def test_client_mentions_recovery_only_if_a_majority_is_unreachable(
     advice = advise_client(without_leader(voters, unreachable))
     assert expected in advice
     assert ("hraftd recover" in advice) == ("required" in expected)
+
+
+@pytest.mark.parametrize("has_leader", [False, True])
+def test_old_directory_is_told_to_remove_its_member_only_while_there_is_a_leader(
+    has_leader: bool,
+) -> None:
+    advice = advise_old_applicant("c", has_leader=has_leader)
+    assert ("hraftd remove c" in advice) == has_leader
+    assert ("hraftd status" in advice) != has_leader

@@ -5,12 +5,13 @@ from typing import TYPE_CHECKING
 import pytest
 from attrs import evolve
 from twisted.internet.defer import CancelledError, Deferred
+from twisted.logger import capturedLogs, formatEvent
 from twisted.trial.unittest import SynchronousTestCase
 
 from hraftd.common.tuning import Tuning
 from hraftd.errors import SnapshotImpossible, Stopped
 from hraftd.interfaces import StorageError
-from hraftd.raft.configuration import Configuration
+from hraftd.raft.configuration import Configuration, Suffrage
 from hraftd.raft.messages import Entry, HardState, InstallSnapshot, Piece, RequestVote
 from hraftd.raft.outbox import MAX_COMMITTED
 from hraftd.raft.ready import Timing
@@ -503,6 +504,46 @@ class FollowerTests(BehindTestCase):
         self.group.turn()
         assert self.pieces_sent()[-1].done
         assert self.group.stores["c"].applied == self.group.stores["a"].applied
+
+    def test_entries_after_a_snapshot_are_applied_as_soon_as_it_is_restored(
+        self,
+    ) -> None:
+        # Without room to preload the snapshot, the follower reads it from its disk.
+        self.group.cluster.tuning = evolve(self.tuning, preload_bytes=0)
+        disk, c = self.group.disk("c"), self.group.start("c")
+        snapshot = self.leave_behind()
+        disk.hold("read")
+        self.group.heal()
+        index = self.write()
+        self.group.until(lambda: c.status().commit_index == index)
+        assert c.status().last_applied < snapshot.last_index
+        disk.release()
+        assert c.status().last_applied == index
+
+    def test_state_from_a_snapshot_is_no_independent_evidence_in_comparisons(
+        self,
+    ) -> None:
+        checks = self.group.servers["c"].replica_checks
+        self.leave_behind()
+        assert checks.is_independent
+        self.group.heal()
+        self.catch_up()
+        assert not checks.is_independent
+
+    def test_server_that_joined_through_a_snapshot_logs_its_removal(self) -> None:
+        """It never applies the entry that added it."""
+        self.group.start("d")
+        self.group.holds = lambda message: message.receiver == "d"
+        self.a.add_server(evolve(member("d"), suffrage=Suffrage.NONVOTER))
+        self.group.until(lambda: self.a.configuration.get("d"))
+        self.write()
+        self.take()
+        self.release_pieces()
+        self.catch_up()
+        with capturedLogs() as events:
+            self.a.remove_server("d")
+            self.group.ticks(5)
+        assert any("d was removed from the" in formatEvent(it) for it in events)
 
     def test_installing_a_snapshot_resets_the_byte_count_that_triggers_the_next_one(
         self,

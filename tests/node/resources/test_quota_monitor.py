@@ -7,6 +7,7 @@ import pytest
 from attrs import evolve
 from twisted.internet.task import Clock
 
+from hraftd.common.markers import MarkerFile
 from hraftd.node.resources.memory import MemoryLimit, memory_limit
 from hraftd.node.resources.quota_limit import QuotaLimit, default_quota
 from hraftd.node.resources.quota_monitor import QuotaMonitor
@@ -200,6 +201,18 @@ def test_upgraded_node_exempts_non_ascii_keys_until_they_fit(tmp_path) -> None:
     clock.advance(1)
     assert monitor._limit.exempt_bytes() == 0
     assert "the quota is full" in start(tmp_path, **data)[0].warnings()[0]
+
+
+def test_markers_are_retried_until_they_are_saved_and_no_longer(tmp_path, monkeypatch):
+    directory = tmp_path / "unwritable"
+    _, _, clock = start(directory, 0, is_new=True)
+    directory.mkdir()
+    clock.advance(1)
+    assert all(MarkerFile(directory, it).is_present() for it in ("quota", "key-sizes"))
+    writes = []
+    monkeypatch.setattr(MarkerFile, "write", lambda marker: writes.append(marker.path))
+    clock.advance(1)
+    assert writes == []
 
 
 @pytest.mark.parametrize(("is_new", "extra"), [(True, GIB), (False, 0)])
