@@ -56,16 +56,30 @@ def test_statuses_are_sampled_evenly_from_the_start(session: Session) -> None:
     assert max(later - earlier for earlier, later in pairwise(times)) < 4 * even_gap
 
 
-def test_state_in_which_a_burst_ended_outlasts_a_long_pause(session: Session) -> None:
-    def add(at: int, last: int) -> None:
-        member = {"last": last, "timer": at, "texts": ["x" * 1_000]}
-        session.add({"kind": "status", "at": at, "times": 1, "members": [member]})
+def add_status(session: Session, at: int, **fields: int) -> None:
+    member = {**fields, "timer": at, "texts": ["x" * 1_000]}
+    session.add({"kind": "status", "at": at, "times": 1, "members": [member]})
 
+
+def test_long_pause_leaves_only_the_state_in_which_the_burst_ended(
+    session: Session,
+) -> None:
     for number in range(2_000):
         is_pause = 300 <= number < 1_000
-        add(100 * number, 300 if is_pause else number)
-    in_pause = [status for status in kept(session, "status") if status["at"] < 90_000]
-    assert in_pause[-1]["members"][0]["last"] == 300
+        add_status(session, 100 * number, last=300 if is_pause else number)
+    states = [(one["at"], one["members"][0]["last"]) for one in kept(session, "status")]
+    assert [at for at, last in states if last == 300] == [30_000]
+
+
+@pytest.mark.parametrize("field", ["role", "term", "vote", "yes"])
+def test_every_step_of_an_election_outlasts_other_statuses(
+    session: Session, field: str
+) -> None:
+    steps = range(301, 306)
+    for number in range(600):
+        taken = sum(step <= number for step in steps)
+        add_status(session, number, last=number, **{field: taken})
+    assert set(steps) <= {status["at"] for status in kept(session, "status")}
 
 
 def test_page_that_follows_the_session_has_the_same_events_as_a_new_one(
