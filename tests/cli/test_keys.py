@@ -310,6 +310,7 @@ def test_delete_prefix_removes_only_the_matching_keys(shell: Shell) -> None:
         shell.run(f"set {key} 1")
     assert shell.run("delete --prefix ''").status == USAGE
     assert shell.run("delete --prefix tree/ --if-index 3").status == USAGE
+    assert shell.run("delete trees --literal").status == USAGE
     done = shell.run("delete --prefix tree/ --endpoint localhost:11001")
     assert (done.status, done.out.partition(": ")[2]) == (0, "2 keys deleted\n")
     assert shell.run("list tree --keys").out == "trees\n"

@@ -2,6 +2,8 @@
 
 import io
 import json
+import sqlite3
+from contextlib import closing
 from hashlib import blake2b
 from pathlib import Path
 from zipfile import ZipFile
@@ -13,7 +15,7 @@ from twisted.internet.task import Clock
 from hraftd.cli.arguments.parsing import read_options
 from hraftd.cli.dispatch import perform, prepare
 from hraftd.cli.exit_codes import CONDITION_FAILED, FAILED, USAGE, CommandError
-from hraftd.cli.offline.backups import inspect
+from hraftd.cli.offline.backups import BackupKeys, inspect
 from hraftd.cli.output import Screen
 from hraftd.node.gateway.backups.backup_file import BackupHeader, BackupReader, frame
 from hraftd.node.kv.codec import encode_command
@@ -90,6 +92,25 @@ def test_backup_that_cannot_be_read_is_an_error_and_not_an_empty_store(
     assert run(*command, tmp_path) == (FAILED, "")
     monkeypatch.setattr("sys.stdin", None)
     assert run(*command, "-") == (USAGE, "")
+
+
+def test_backup_that_holds_a_key_twice_is_corrupt(backup: Path) -> None:
+    store = KeyValueStore()
+    store.apply(1, encode_command(Set((("apple", "1"), ("apply", "2")))))
+    chunks = [chunk.replace(b"apply", b"apple") for chunk in store.snapshot()]
+    backup.write_bytes(backup_of(chunks))
+    with pytest.raises(CommandError, match="the backup is corrupt"):
+        BackupKeys.load(read_options("list", ["--backup", str(backup)]))
+
+
+def test_full_temporary_directory_is_an_error_and_not_a_shorter_list(
+    backup: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    database = sqlite3.connect("")
+    database.execute("PRAGMA max_page_count = 1")
+    monkeypatch.setattr(sqlite3, "connect", lambda *_, **__: database)
+    with closing(database), pytest.raises(CommandError, match=r"is full.*set TMPDIR"):
+        BackupKeys.load(read_options("list", ["--backup", str(backup)]))
 
 
 def test_inspect_counts_keys_and_bytes_by_prefix(backup: Path) -> None:

@@ -17,7 +17,7 @@ from . import real
 if TYPE_CHECKING:
     from pathlib import Path
 
-#: What the user has typed, and some of the expected completions.
+#: What the user has typed, in the project's folder, and the expected completions.
 TYPED = [
     ("hraftd st", {"status"}),
     ("hraftd get --ra", {"--raw"}),
@@ -38,6 +38,9 @@ TYPED = [
         },
     ),
     ("hraftd get --timeout ", set()),
+    ("hraftd get --backup pyproject.t", {"pyproject.toml"}),
+    ("hraftd inspect pyproject.t", {"pyproject.toml"}),
+    ("hraftd get pyproject.t", set()),
     ("hraftd lock a --wai", {"--wait"}),
     ("hraftd lock a -- ls --tt", set()),
 ]

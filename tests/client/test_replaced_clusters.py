@@ -111,6 +111,28 @@ def test_own_write_to_a_new_cluster_is_not_taken_for_an_old_one(new_index: int) 
         node.requests = 0
 
 
+@pytest.mark.parametrize(
+    ("refusal", "next_path"),
+    [
+        (FakeResponse(500, b"Internal Server Error"), "/status"),
+        (FakeResponse(503, {"error": "there is no leader"}), "/status"),
+        (FakeResponse(409, {"error": "another", "code": "wrong_cluster"}), "/status"),
+        (FakeResponse(403, b"Forbidden"), "/watch"),
+    ],
+)
+def test_wait_asks_for_the_status_again_unless_it_is_forbidden(
+    refusal: FakeResponse, next_path: str
+) -> None:
+    node = ReplacedNode(1000, 1)
+    node.ends_old_stream, world = False, node.world
+    mirror = world.result_of(world.client.mirror().start())
+    world.pass_time(1)
+    world[A].asked.clear()
+    world[A].script.append(refusal)
+    world.result_of(mirror.wait_for(OLD_INDEX))
+    assert [urlsplit(it.target).path for it in world.asked] == ["/status", next_path]
+
+
 @pytest.mark.parametrize("evidence", ["started later", "saw the change", "has asked"])
 def test_wait_for_the_last_write_needs_no_node(evidence: str) -> None:
     world = RealWorld()

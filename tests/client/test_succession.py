@@ -1,10 +1,69 @@
-"""The variable that makes a client follow any replacement of its cluster."""
+"""When a client moves to the successor of its cluster, or to any replacement."""
 
 import pytest
 
-from hraftd.client import blocking
+from hraftd.client import Unavailable, blocking
+from tests.client import A, B, FakeNode, FakeResponse, World, busy
 
 VARIABLE = "HRAFTD_FOLLOW_REPLACEMENT"
+
+FORBIDDEN = FakeResponse(403, b"Forbidden")
+OVERLOADED = FakeResponse(503, {"error": "busy", "code": "overloaded"})
+
+
+def served_by(cluster):
+    return FakeResponse(200, {"k": cluster}, {"Hraftd-Cluster": cluster, "ETag": '"1"'})
+
+
+class LeaderlessNode(FakeNode):
+    """A node that has lost its leader after one request, and still answers probes."""
+
+    def __init__(self, health, stale_read):
+        super().__init__(A, otherwise=busy())
+        self.script.append(served_by("old"))
+        self._health, self._stale_read = health, stale_read
+
+    def received(self, connection, asked):
+        if asked.target == "/healthz":
+            connection.say(self._health)
+        elif "level=none" in asked.target:
+            connection.say(self._stale_read)
+        else:
+            super().received(connection, asked)
+
+
+def successor(request):
+    if request.headers["hraftd-if-cluster"] == "new":
+        return served_by("new")
+    facts = {"code": "wrong_cluster", "cluster": "new", "restored": True}
+    return FakeResponse(409, {"error": "another cluster", **facts})
+
+
+@pytest.mark.parametrize("forbids_health", [False, True])
+@pytest.mark.parametrize(
+    ("answer", "stays"),
+    [
+        (served_by("old"), True),
+        (OVERLOADED, True),
+        (served_by("other"), False),
+        (FakeResponse(502, b"Bad Gateway"), False),
+    ],
+)
+def test_client_stays_while_a_node_may_be_in_its_cluster_even_behind_a_proxy(
+    forbids_health, answer, stays
+):
+    world = World(A, B)
+    health = FORBIDDEN if forbids_health else answer
+    world.network.sites[A] = LeaderlessNode(health, stale_read=answer)
+    del world.network.sites[B]
+    assert world.result_of(world.client.value("k")) == "old"
+    world.network.sites[B] = FakeNode(B, otherwise=successor)
+    reading = world.client.value("k", timeout=3)
+    if stays:
+        with pytest.raises(Unavailable, match="stays with cluster old"):
+            world.result_of(reading)
+    else:
+        assert world.result_of(reading) == "new"
 
 
 @pytest.mark.parametrize(

@@ -32,10 +32,15 @@ class FakeCheck(FakeProgram):
     #: Each check that is listed here has that status, or hangs if it is ``None``.
     forced = {}
 
+    def __init__(self, *_, output, **__):
+        super().__init__()
+        self._output = output
+
     def start(self, command, environment):
         kind = command[-1]
         bad = {"validate": "invalid", "ready": "unready"}.get(kind, "")
         status = self.forced.get(kind, int(environment.get("X") == bad))
+        self._output.write(environment.get("SAYS", "").encode("latin-1"))
         if status is not None:
             self.ended.callback(Outcome(status))
         return self.ended
@@ -46,7 +51,7 @@ class FakeCheck(FakeProgram):
 
 @pytest.fixture(autouse=True)
 def forced(world, monkeypatch):
-    monkeypatch.setattr(checks, "Supervisor", lambda *_, **__: FakeCheck())
+    monkeypatch.setattr(checks, "Supervisor", FakeCheck)
     monkeypatch.setattr(FakeCheck, "forced", {})
     world.type("set app/x 1")
     return FakeCheck.forced
@@ -91,12 +96,36 @@ def test_invalid_value_reaches_neither_the_program_nor_the_cache(world, cache):
     assert cached_value(world, cache) == "2"
 
 
-def test_value_that_is_set_during_a_restart_is_validated_too(world):
+@pytest.mark.parametrize(
+    ("output", "ending"),
+    [
+        ("", "status 1"),
+        ("bad\n  caf\xe9\n", "status 1 (bad caf\ufffd)"),
+        ("a" * 9_999 + "z" * 500, f"status 1 ({'z' * 500})"),
+    ],
+    ids=["silent", "short", "long"],
+)
+def test_failed_check_is_quoted_by_the_end_of_its_output(
+    world, monkeypatch, output, ending
+):
+    monkeypatch.setenv("SAYS", output)
     world.begin(f"{RUN} {VALIDATE}")
-    world.type("set app/x 2")
     world.type("set app/x invalid")
+    assert f"{ending}; the command will keep running" in world.errors
+
+
+@pytest.mark.parametrize(
+    ("check", "bad"),
+    [(VALIDATE, "invalid"), (f"{READY} --one-at-a-time app/lock", "unready")],
+    ids=["validate", "ready"],
+)
+def test_value_that_is_set_during_a_restart_waits_for_its_own_check(world, check, bad):
+    world.begin(f"{RUN} {check}")
+    world.type("set app/x 2")
+    world.type(f"set app/x {bad}")
     finish_stopping(world)
-    assert (values(world), stopping(world)) == (["2"], [])
+    assert values(world) == ["2"]
+    assert bool(stopping(world)) == (bad == "unready")
 
 
 def test_validation_that_hangs_is_stopped_and_repeated(world, forced):

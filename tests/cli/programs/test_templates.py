@@ -35,6 +35,7 @@ KEYS = {
     "db/user": "x&y",
     "db/pool/size": "5",
     "routes//api": "a",
+    "greeting": "hello %s",
 }
 
 
@@ -155,6 +156,7 @@ def test_only_an_absent_file_is_optional():
         ("keys.update | upper", "WEEKLY"),
         ('{"8080": "x"}[keys.port]', "x"),
         ('"%s:%s" % (keys.host, keys.port)', "db.internal:8080"),
+        ("(keys.greeting % keys.port) ~ (7 % 4)", "hello 80803"),
         ('"%(user)s" % keys.db ~ "{0[user]}".format(keys.db)', "x&yx&y"),
         ('"{0:>6}|{0:6}|".format(keys.port)', "  8080|8080  |"),
         ('"x" if false', ""),
@@ -209,6 +211,7 @@ def test_expression(expression, expected):
         ("keys.mode | int", "base=8"),
         ("keys.port + 1", "| int"),
         ("keys.port * 2", "| int"),
+        ("keys.port % 2", "| int"),
         ("keys.port + keys.workers", "| int"),
         ("[keys.port, keys.workers] | max", "| int"),
         ('{8080: "x"}.get(keys.port, "y")', "| int"),
@@ -229,6 +232,8 @@ def test_expression(expression, expected):
         ("keys.routes | length", "full names"),
         ('keys.host | regex_search("x")', "| default"),
         ('lookup("file", "x")', "the only lookup"),
+        ('"a".upper', "call it with ()"),
+        ('keys.host.split(".")', "| join"),
     ],
 )
 def test_doubtful_expression_fails_with_advice_and_without_the_value(
