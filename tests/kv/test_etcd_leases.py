@@ -4,7 +4,13 @@ import pytest
 
 from hraftd.node.kv.commands import Set
 from hraftd.node.kv.etcd.commands import EtcdCommand
-from hraftd.node.kv.etcd.layout import LEASES, attachment_of, name_of
+from hraftd.node.kv.etcd.layout import (
+    LEASES,
+    KeyValue,
+    attachment_of,
+    attachments_to_store,
+    name_of,
+)
 from hraftd.node.kv.etcd.leases import (
     MAX_STEP,
     events_exceed,
@@ -51,3 +57,21 @@ def test_batch_of_leases_ends_once_it_has_enough_keys(max_keys, expected):
         for letter in b"a", b"b":
             store.run(EtcdCommand.of(Put(b"%d%b" % (lease, letter), lease=lease)))
     assert [*first_leases(store.etcd_state, leases, max_keys)] == expected
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "expected"),
+    [
+        (0, 0, {}),
+        (0, 7, {7: ""}),
+        (7, 7, {7: ""}),
+        (7, 8, {7: None, 8: ""}),
+        (7, 0, {7: None}),
+    ],
+)
+def test_put_changes_only_the_attachments_to_its_old_and_new_lease(old, new, expected):
+    name = name_of(b"k")
+    before, after = (KeyValue(b"k", b"", 1, 1, lease=lease) for lease in (old, new))
+    assert attachments_to_store(name, before, after) == {
+        attachment_of(lease, name): value for lease, value in expected.items()
+    }

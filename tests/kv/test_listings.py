@@ -328,3 +328,13 @@ def test_replaced_key_keeps_its_deadline():
     node.apply(Set((("b", ""),), 9000))
     _, ttls = run_to_completion(node.listings.page(2, "", "", 9))
     assert ttls == [3.0, None]
+
+
+def test_first_listing_after_a_snapshot_knows_that_state_but_no_earlier_one():
+    node = ListedStore()
+    for name in "ab":
+        node.apply(Set(((name, "v"),)))
+    node.install_snapshot()
+    assert [key for key, _ in node.page(node.applied, "", "", 9).items] == ["a", "b"]
+    with pytest.raises(Forgotten):
+        node.page(node.applied - 1, "", "", 9)

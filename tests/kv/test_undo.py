@@ -7,7 +7,7 @@ import pytest
 
 from hraftd.common.tuning import DEFAULT_TUNING, Tuning
 from hraftd.node.kv import undo
-from hraftd.node.kv.etcd.layout import KEYS
+from hraftd.node.kv.etcd.layout import CREATED, KEYS
 from hraftd.node.kv.history import History
 from hraftd.node.kv.undo import Forgotten, UndoLog
 
@@ -61,6 +61,19 @@ def test_other_keys_neither_enter_the_backlog_nor_compact_a_revision():
     assert len(log.entries_between(12 - ROOM, 12)) == ROOM
     with pytest.raises(Forgotten):
         log.entries_between(12 - ROOM - 1, 12)
+
+
+@pytest.mark.parametrize(
+    ("names", "is_etcd"),
+    [([], True), ([CREATED], True), (["x", NAME], True), (["my/etcd/key"], False)],
+)
+def test_entry_counts_as_etcds_if_it_replaced_an_etcd_key_or_nothing(names, is_etcd):
+    """Only etcd's changes are saved although they have replaced nothing."""
+    history, log = new_log(0)
+    log.save(1, dict.fromkeys(names, RECORD), {})
+    for index in range(2, 2 + ROOM):
+        log.save(index, {"x" * len(NAME): RECORD}, {})
+    assert log.etcd_complete_after == history.overdue == (1 if is_etcd else 0)
 
 
 def test_neither_the_log_nor_the_history_lowers_the_overdue_index():

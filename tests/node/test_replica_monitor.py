@@ -1,4 +1,4 @@
-"""A node remembers across restarts that its data differs from the others'."""
+"""A node reports that the replicas differ, and remembers that across restarts."""
 
 from types import SimpleNamespace
 
@@ -7,15 +7,35 @@ import pytest
 from hraftd.common.markers import MarkerFile
 from hraftd.common.releases import CURRENT
 from hraftd.node.replica_monitor import ReplicaMonitor
+from hraftd.server.problems import Disputed, Halted, Outvoted
 from tests.server.groups import cluster
 
 pytestmark = pytest.mark.medium
 
 
-def monitor(server, directory=None, digest=1):
+def monitor(server, directory=None, digest=1, release=CURRENT.release):
+    """:param release: the release that the other members run."""
     store = SimpleNamespace(checksums=[digest].__iter__)
-    ReplicaMonitor(server, store, directory, lambda _: CURRENT)
-    return server.replica_checks
+    version = CURRENT._replace(release=release)
+    return ReplicaMonitor(server, store, directory, lambda _: version)
+
+
+@pytest.mark.parametrize(
+    ("digests", "release", "problem"),
+    [
+        ((1, 1, 1), CURRENT.release, None),
+        ((1, 1, 2), CURRENT.release, Outvoted),
+        ((1, 2, 3), CURRENT.release, Halted),
+        ((1, 2, 3), "another release", Disputed),
+    ],
+)
+def test_status_warns_of_the_gravest_verdict_only(digests, release, problem):
+    group = cluster("abc")
+    for server, digest in zip(group.servers.values(), digests, strict=True):
+        last = monitor(server, None, digest, release)
+    group.ticks(20)
+    details = ("c", server.configuration.servers, None) if problem is Outvoted else ()
+    assert last.warnings() == ([server.advise(problem(*details))] if problem else [])
 
 
 @pytest.mark.parametrize(
@@ -24,18 +44,25 @@ def monitor(server, directory=None, digest=1):
 def test_verdict_outlasts_a_restart_but_only_in_the_same_cluster(
     tmp_path, digests, mark
 ):
-    def verdicts(checks):
+    def restart():
+        monitor(group.start("c"), tmp_path)
+
+    def verdicts():
+        checks = group.servers["c"].replica_checks
         return {"outvoted": checks.is_outvoted, "halted": checks.is_halted}
 
     group = cluster("abc")
     directories = None, None, tmp_path
     for arguments in zip(group.servers.values(), directories, digests, strict=True):
-        checks = monitor(*arguments)
-    group.until(lambda: verdicts(checks)[mark])
-    group.ticks(1)
-    assert verdicts(monitor(group.start("c"), tmp_path)) == verdicts(checks)
+        monitor(*arguments)
+    group.ticks(20)
+    before = verdicts()
+    assert before[mark]
+    restart()
+    assert verdicts() == before
 
     marker = MarkerFile(tmp_path, mark)
     marker.write(b"another cluster")
-    assert not any(verdicts(monitor(group.start("c"), tmp_path)).values())
+    restart()
+    assert not any(verdicts().values())
     assert not marker.is_present()

@@ -230,6 +230,7 @@ def test_mistake_is_found_before_anything_is_sent(call, error):
         ("/call/order?age=1", TEA, 400, "requires an Idempotency-Key"),
         ("/call/order?age=-1", TEA, 400, "age must be"),
         ("/call/order?age=nan", TEA, 400, "age must be"),
+        ("/query/find?level=weak", "", 400, "must be linearizable or local"),
         ("/query/find?age=1", "", 400, "unknown query parameter"),
         ("/call/order", "", 400, "missing a required argument"),
         ("/call/order", "[]", 400, "JSON object"),

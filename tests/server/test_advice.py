@@ -1,11 +1,13 @@
 """The parts report facts, and the operator reads them together with the advice."""
 
 import pytest
+from msgspec.structs import replace
 
+from hraftd.common.spelling import NATIVE
 from hraftd.raft.errors import ConflictingHistory
 from hraftd.raft.messages import AppendEntries, Entry
-from hraftd.server.advice import advise_client, advise_old_applicant
-from hraftd.server.problems import without_leader
+from hraftd.server.advice import advise, advise_client, advise_old_applicant
+from hraftd.server.problems import AlreadyVoter, OldDirectory, without_leader
 from tests.tools.servers import ServerGroup
 
 
@@ -49,3 +51,36 @@ def test_old_directory_is_told_to_remove_its_member_only_while_there_is_a_leader
     advice = advise_old_applicant("c", has_leader=has_leader)
     assert ("hraftd remove c" in advice) == has_leader
     assert ("hraftd status" in advice) != has_leader
+
+
+OLD = OldDirectory(
+    member="c",
+    is_this_node=False,
+    has_leader=False,
+    is_cut_off=False,
+    choices=None,
+    all_restored=(),
+    has_etcd_flags=False,
+)
+VOTER = AlreadyVoter(
+    me="c", target="a:1", is_raft_port=False, is_unstarted=False, leaderless_member=None
+)
+ETCD_VOTER = replace(VOTER, is_raft_port=True)
+
+
+@pytest.mark.parametrize(
+    ("problem", "fact", "phrase"),
+    [
+        (OLD, {"is_this_node": True}, "the node that calls itself c"),
+        (OLD, {"has_leader": True}, "`hraftd remove c`"),
+        (OLD, {"all_restored": ("a", "c")}, "(a, c), hraftd.sqlite3-floors may be"),
+        (OLD, {"has_etcd_flags": True}, "a new --initial-cluster-token"),
+        (VOTER, {"is_secure": True}, "hraftd remove --secure DIR --endpoint a:1 c"),
+        (VOTER, {"is_raft_port": True}, "hraftd remove --endpoint CLIENT_URL c"),
+        (VOTER, {"leaderless_member": "a"}, "needs a leader, and a has none"),
+        (ETCD_VOTER, {"is_unstarted": True}, "--initial-cluster-state new"),
+    ],
+)
+def test_advice_has_a_step_only_in_the_situation_for_it(problem, fact, phrase) -> None:
+    assert phrase not in advise(problem, NATIVE)
+    assert phrase in advise(replace(problem, **fact), NATIVE)

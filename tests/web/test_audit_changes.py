@@ -117,6 +117,14 @@ def test_all_ranges_that_deleted_keys_are_named() -> None:
     assert line["ranges"] == [[f"etcd/key/{it}", f"etcd/key/{it}0"] for it in KEYS]
 
 
+def test_range_that_is_too_long_for_a_line_gets_a_line_to_itself() -> None:
+    node = Audited()
+    key, end = "\x01" * 1000, "\x02" * 1000
+    post(node, "/v3/kv/put", {"key": b64(key)})
+    [line] = post(node, "/v3/kv/deleterange", {"key": b64(key), "range_end": b64(end)})
+    assert line["ranges"] == [[f"etcd/key/{key}", f"etcd/key/{end}"]]
+
+
 def test_lease_renewal_is_omitted_and_a_revocation_names_its_keys() -> None:
     node = Audited()
     assert post(node, "/v3/lease/grant", {"ID": 7, "TTL": 60})

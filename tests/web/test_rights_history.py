@@ -143,6 +143,20 @@ def test_node_that_lags_when_it_reads_its_file_catches_up_first(tmp_path):
     assert cluster.call("c", f"HEAD /watch?after={first - 1}").code == 200
 
 
+def test_right_dates_from_catching_up_and_not_from_the_first_request(tmp_path):
+    cluster = SecureCluster(directory=tmp_path)
+    cluster.group.cut("c")
+    cluster.write_file(users_with("read"))
+    # The node's first attempt to catch up fails.
+    assert cluster.call("c", "HEAD /watch?after=0").code == 503
+    cluster.group.heal()
+    cluster.elect()
+    cluster.catch_up()
+    index = cluster.put("k", "first")
+    cluster.put("k", "second")
+    assert cluster.call("c", f"GET /key?at={index}").code == 200
+
+
 @pytest.mark.parametrize("content", [None, b"", b"\xff", b'{"format": 2}'])
 def test_users_count_as_new_without_the_marker(tmp_path, content):
     cluster = SecureCluster(directory=tmp_path)

@@ -212,7 +212,7 @@ def test_invalid_or_conflicting_level_and_freshness_parameters_are_refused(
     assert part in refused.value.message
 
 
-PAGE = ("prefix", "after", "limit")
+PAGE = ("prefix", "after", "limit", "at", "cluster")
 
 
 @pytest.mark.parametrize(
@@ -221,7 +221,8 @@ PAGE = ("prefix", "after", "limit")
         ("", Page("", None, 100)),
         ("prefix=a%2Fb&after=%C3%A9&limit=1000", Page("a/b", "é", 1000)),
         ("limit=1", Page("", None, 1)),
-        ("prefix=&after=", Page("", None, 100)),
+        ("prefix=&after=&cluster=", Page("", None, 100)),
+        ("at=7&cluster=one", Page("", None, 100, 7, "one")),
         ("after=+", Page("", " ", 100)),
     ],
 )
