@@ -116,4 +116,96 @@ RARE_MUTANTS = (
         caught_by="tests/etcd_api/auth/test_changes.py::"
         "test_serializable_shortcut_needs_a_lease_only_with_users",
     ),
+    Mutant(
+        "a recovered cluster keeps its id, so former members can return",
+        "hraftd.node.recovery",
+        "[], str(cluster), snapshot=snapshot)",
+        "[], str(cluster) if members[1:] else self.cluster_id, snapshot=snapshot)",
+        "hraftd",
+        caught_by="tests/node/test_recovery.py::"
+        "test_two_recoveries_of_one_copy_at_the_same_time_get_different_ids",
+    ),
+    Mutant(
+        "a restore adds a fixed billion, so a second one repeats indexes",
+        "hraftd.node.gateway.backups.streaming",
+        "continue_index(known, now, self._bump_index)",
+        "known + max(1_000_000_000, self._bump_index)",
+        "hraftd",
+        caught_by="tests/web/test_restore_indexes.py::"
+        "test_replacing_a_cluster_twice_from_one_backup_repeats_no_index",
+    ),
+    Mutant(
+        "a restore keeps its warning about the clock out of the response",
+        "hraftd.node.web.routes.backups",
+        '"warnings": self._restoring.warnings',
+        '"warnings": []',
+        "hraftd",
+        caught_by="tests/web/test_restore_indexes.py::"
+        "test_restore_with_a_slow_clock_warns_and_still_raises_the_index",
+    ),
+    Mutant(
+        "indexes continue in microseconds since 1970, with 16 digits",
+        "hraftd.node.kv.indexes",
+        "_SINCE_1970 if index >= 10**15 else _SINCE_2026",
+        "_SINCE_1970",
+        "hraftd",
+        caught_by="tests/kv/test_indexes.py::"
+        "test_indexes_have_at_most_14_digits_for_decades",
+    ),
+    Mutant(
+        "a forwarded write keeps waiting for a frozen leader",
+        "hraftd.server.requests.forwarded",
+        "if not unanswered or core.now >= due:",
+        "if not unanswered:",
+        "hraftd",
+        caught_by="tests/server/test_forwarded_requests.py::"
+        "test_request_is_cancelled_once_a_former_leader_seems_frozen",
+    ),
+    Mutant(
+        "a read-only etcd transaction is served from local state",
+        "hraftd.node.etcd_api.execution",
+        "    is_local = all(",
+        "    is_local = isinstance(request, Txn) or all(",
+        "hraftd",
+        caught_by="tests/etcd_api/test_keys.py::ClusterTests::"
+        "test_transaction_of_serializable_ranges_needs_no_leader",
+    ),
+    Mutant(
+        "a request takes a free lock without regard to its waiters",
+        "hraftd.client.locking.acquisition",
+        "is_behind = gives_way and not entry.is_first",
+        "is_behind = False",
+        "hraftd",
+        caught_by="tests/client/test_lock_order.py::"
+        "test_looping_holders_never_pass_a_waiter",
+    ),
+    Mutant(
+        "a compaction is not synced",
+        "hraftd.storage.database",
+        "self._discard_batch([snapshot_tables.update_snapshot(stored)])",
+        "self._file.connection.execute('PRAGMA synchronous = OFF'); "
+        "self._discard_batch([snapshot_tables.update_snapshot(stored)]); "
+        "self._file.connection.execute('PRAGMA synchronous = FULL')",
+        "hraftd",
+        caught_by="tests/storage/test_database.py::TestTransactions::"
+        "test_compaction_is_one_synced_transaction",
+    ),
+    Mutant(
+        "a restore brings back the backup's leases",
+        "hraftd.node.kv.etcd.state",
+        "        dropped.append(names)\n",
+        "",
+        "hraftd",
+        caught_by="tests/kv/test_bulk_changes.py::"
+        "test_restore_replaces_the_backups_leased_keys_with_the_live_ones",
+    ),
+    Mutant(
+        "the fast path checks a request against the users that it happens to have",
+        "hraftd.node.web.fast_path.dispatch",
+        "if self._needs_lease and not self._has_lease():",
+        "if False:",
+        "hraftd",
+        caught_by="tests/etcd_api/auth/test_changes.py::"
+        "test_cached_response_needs_a_lease_even_at_level_none",
+    ),
 )

@@ -39,27 +39,6 @@ _SAVE = "self._file.execute(chain(statements, rows, others))"
 WHOLE_MUTANTS = (
     # Bugs that hraftd 0.4.0 had, or that later features could have.
     _bug(
-        "a recovered cluster keeps its id, so former members can return",
-        "node.recovery",
-        "[], str(cluster), snapshot=snapshot)",
-        "[], str(cluster) if members[1:] else self.cluster_id, snapshot=snapshot)",
-        only="recover",
-    ),
-    _bug(
-        "a restore adds a fixed billion, so a second one repeats indexes",
-        "node.gateway.backups.streaming",
-        "continue_index(known, now, self._bump_index)",
-        "known + max(1_000_000_000, self._bump_index)",
-        only="replace cluster",
-    ),
-    _bug(
-        "a restore keeps its warning about the clock out of the response",
-        "node.web.routes.backups",
-        '"warnings": self._restoring.warnings',
-        '"warnings": []',
-        only="disasters",
-    ),
-    _bug(
         "a recovery does not warn about a clock that is behind",
         "node.recovery",
         "return index_warnings(self.client_index, now, bump_index)",
@@ -80,12 +59,6 @@ WHOLE_MUTANTS = (
         "restore_offset + jump * (index >= gateway.applied_index)",
     ),
     _bug(
-        "indexes continue in microseconds since 1970, with 16 digits",
-        "node.kv.indexes",
-        "_SINCE_1970 if index >= 10**15 else _SINCE_2026",
-        "_SINCE_1970",
-    ),
-    _bug(
         "a follower adds its own outdated offset to a forwarded write's index",
         "node.gateway.forwarding",
         "Written(applied.index + (applied.index_offset or 0), applied.result)",
@@ -97,13 +70,6 @@ WHOLE_MUTANTS = (
         "        if suffix is None:\n",
         "        if True:\n",
         only="formation",
-    ),
-    _bug(
-        "a forwarded write keeps waiting for a frozen leader",
-        "server.requests.forwarded",
-        "if not unanswered or core.now >= due:",
-        "if not unanswered:",
-        only="one bad node",
     ),
     _bug(
         "concurrent calls return to the hung address of a name",
@@ -196,13 +162,6 @@ WHOLE_MUTANTS = (
         "            # The listings that have waited",
     ),
     _bug(
-        "a read-only etcd transaction is served from local state",
-        "node.etcd_api.execution",
-        "    is_local = all(",
-        "    is_local = isinstance(request, Txn) or all(",
-        only="lagging nodes",
-    ),
-    _bug(
         "a write joins a batch that reads the key it changes",
         "node.gateway.writes.batches",
         "self.read.isdisjoint(changed) and ",
@@ -264,13 +223,6 @@ WHOLE_MUTANTS = (
         only="lock holders",
     ),
     _bug(
-        "a request takes a free lock without regard to its waiters",
-        "client.locking.acquisition",
-        "is_behind = gives_way and not entry.is_first",
-        "is_behind = False",
-        only="lock holders",
-    ),
-    _bug(
         "a restore takes locks from their holders",
         "node.kv.restoring",
         "_marked(live), partial(",
@@ -324,13 +276,6 @@ WHOLE_MUTANTS = (
         "storage.database",
         _SAVE,
         "hard_state and hard_state.voted_for and not entries",
-        "power cuts",
-    ),
-    _unsynced(
-        "a compaction",
-        "storage.database",
-        "self._discard_batch([snapshot_tables.update_snapshot(stored)])",
-        "True",
         "power cuts",
     ),
     _unsynced(
@@ -395,13 +340,6 @@ WHOLE_MUTANTS = (
         "node.kv.snapshot",
         "self.contents.ttl_table.load(name, deadline, later)",
         "self.contents.ttl_table.load(name, deadline)",
-        only="restore",
-    ),
-    _bug(
-        "a restore brings back the backup's leases",
-        "node.kv.etcd.state",
-        "        dropped.append(names)\n",
-        "",
         only="restore",
     ),
     _bug(
@@ -689,13 +627,6 @@ WHOLE_MUTANTS = (
         "a node joins although root has not added it",
         "node.gateway.etcd.roster_keeper",
         "if applicant is not None and self._lacks_consent(newcomer):",
-        "if False:",
-        only="etcd users",
-    ),
-    _bug(
-        "the fast path checks a request against the users that it happens to have",
-        "node.web.fast_path.dispatch",
-        "if self._needs_lease and not self._has_lease():",
         "if False:",
         only="etcd users",
     ),

@@ -339,12 +339,13 @@ def test_recovery_continues_after_the_indexes_of_a_restore(data_dir: Path) -> No
     assert index == INDEX + restore[-1].index + MAY_BE_LOST
 
 
+@pytest.mark.parametrize("members", [NEW, ALONE])
 def test_two_recoveries_of_one_copy_at_the_same_time_get_different_ids(
-    data_dir: Path, tmp_path: Path
+    data_dir: Path, tmp_path: Path, members: list[Server]
 ) -> None:
     other = shutil.copytree(data_dir, tmp_path / "other")
     for directory in (data_dir, other):
-        recovered(directory, NEW, NOW)
+        recovered(directory, members, NOW)
     assert len({CLUSTER, reload(data_dir).cluster_id, reload(other).cluster_id}) == 3
 
 

@@ -100,6 +100,19 @@ class TestTransactions:
             CLUSTER, HardState(2), entries=entries
         )
 
+    def test_compaction_is_one_synced_transaction(self, database: Database) -> None:
+        """The snapshot replaces the entries at once, and a power cut keeps it."""
+        database.write(HardState(1), commands(1, 5), None)
+        [piece] = pieces_of(b"state")
+        database.write_piece(piece)
+        executed: list[str] = []
+        connection = connection_of(database)
+        assert connection.execute("PRAGMA synchronous").fetchone() == (2,)
+        connection.set_trace_callback(lambda sql: executed.append(sql.split()[0]))
+        database.compact(snapshot_of([piece], 5), 0, 0)
+        changes = [verb for verb in executed if verb != "SELECT"]
+        assert changes == ["BEGIN", "UPDATE", "DELETE", "COMMIT"]
+
     def test_entries_saved_together_share_a_row(self, directory: Path) -> None:
         """A new row starts when the term changes or the row is full."""
         database = Database(directory, NODE, Tuning(row_bytes=100))
