@@ -158,7 +158,9 @@ WHOLE_MUTANTS = (
         "            index = self._gateway.applied_index\n"
         "            await wait_until_fresh(request, freshness).as_deferred()\n"
         "            listing = self._page(requested)\n"
-        "            return keys_listed(request, index, listing, None, None)\n"
+        "            ttls = self._store.ttls(listing.keys)\n"
+        "            cluster = self._server.cluster_id\n"
+        "            return keys_listed(request, index, listing, ttls, cluster)\n"
         "            # The listings that have waited",
     ),
     _bug(
