@@ -267,7 +267,7 @@ async def _query_all(
         if address:
             members.append(_Member.at(address, one, survey))
             continue
-        if addresses.count(one.http) > 1:
+        if one.http and addresses.count(one.http) > 1:
             error = "it shares its address; add one of its own to --endpoint"
         members.append(_Member(one, error=error))
     return members
