@@ -31,6 +31,13 @@ def test_repeated_warning_is_throttled_without_hiding_others(monkeypatch, caplog
     assert caplog.messages == ["a is lost"] * BURST + ["b is lost", last]
 
 
+def test_info_that_a_program_has_asked_for_is_never_throttled(caplog):
+    caplog.set_level(logging.INFO, "hraftd.client")
+    for _ in range(2 * BURST):
+        log.logger.info("%s is slow", "a")
+    assert caplog.messages == ["a is slow"] * 2 * BURST
+
+
 def test_failover_is_no_warning(caplog):
     caplog.set_level(logging.INFO, "hraftd.client")
     world = World(A, B)

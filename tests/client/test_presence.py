@@ -274,6 +274,15 @@ def test_write_after_a_refused_one_belongs_to_another_program() -> None:
     assert deletions(world) == []
 
 
+def test_registration_that_is_refused_for_another_reason_is_not_repeated() -> None:
+    world = World(A)
+    world[A].script.append(FakeResponse(403, {"error": "no", "code": "not_allowed"}))
+    world[A].otherwise = RENEWED
+    with pytest.raises(Refused):
+        take(world, world.client.present("k", "v", TTL))
+    assert len(world.asked) == 1
+
+
 def test_key_is_registered_at_a_full_quota_while_locks_have_room() -> None:
     world = RealWorld()
     world.result_of(world.client.set("data", "x" * 100_000))

@@ -1,9 +1,12 @@
 """When a client moves to the successor of its cluster, or to any replacement."""
 
+import gc
+
 import pytest
+from twisted.logger import capturedLogs
 
 from hraftd.client import Unavailable, blocking
-from tests.client import A, B, FakeNode, FakeResponse, World, busy
+from tests.client import SILENT, A, B, FakeNode, FakeResponse, World, busy
 
 VARIABLE = "HRAFTD_FOLLOW_REPLACEMENT"
 
@@ -39,6 +42,16 @@ def successor(request):
     return FakeResponse(409, {"error": "another cluster", **facts})
 
 
+def beside_a_successor(node):
+    """Return a world whose client has used a node, before its successor appeared."""
+    world = World(A, B)
+    world.network.sites[A] = node
+    del world.network.sites[B]
+    assert world.result_of(world.client.value("k")) == "old"
+    world.network.sites[B] = FakeNode(B, otherwise=successor)
+    return world
+
+
 @pytest.mark.parametrize("forbids_health", [False, True])
 @pytest.mark.parametrize(
     ("answer", "stays"),
@@ -52,18 +65,26 @@ def successor(request):
 def test_client_stays_while_a_node_may_be_in_its_cluster_even_behind_a_proxy(
     forbids_health, answer, stays
 ):
-    world = World(A, B)
     health = FORBIDDEN if forbids_health else answer
-    world.network.sites[A] = LeaderlessNode(health, stale_read=answer)
-    del world.network.sites[B]
-    assert world.result_of(world.client.value("k")) == "old"
-    world.network.sites[B] = FakeNode(B, otherwise=successor)
+    world = beside_a_successor(LeaderlessNode(health, stale_read=answer))
     reading = world.client.value("k", timeout=3)
     if stays:
         with pytest.raises(Unavailable, match="stays with cluster old"):
             world.result_of(reading)
     else:
         assert world.result_of(reading) == "new"
+
+
+def test_client_that_closes_while_it_waits_for_a_silent_node_logs_no_error(caplog):
+    world = beside_a_successor(LeaderlessNode(SILENT, stale_read=SILENT))
+    with pytest.raises(Unavailable, match="stays with cluster old"):
+        world.result_of(world.client.value("k", timeout=3))
+    with capturedLogs() as events:
+        world.result_of(world.client.close())
+        world.pass_time(5)
+        gc.collect()
+    assert [event for event in events if "log_failure" in event] == []
+    assert "replaced" not in caplog.text
 
 
 @pytest.mark.parametrize(

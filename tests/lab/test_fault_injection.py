@@ -15,6 +15,7 @@ from hraftd.lab.node.reports import Reports
 from hraftd.lab.states import WireState
 from hraftd.raft.ready import Timing
 from hraftd.server.timers import TICK
+from tests.tools.servers import ServerGroup, set_command
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -113,6 +114,28 @@ def test_round_trip_times_are_corrected_for_slow_motion() -> None:
     clock.advance(2.0)
     response.callback(None)
     assert round_trips.round_trip("b") == 0.1
+
+
+def test_state_counts_down_to_the_handover_while_a_disk_hangs() -> None:
+    group, reports = ServerGroup(), Mock(Reports)
+    leader = group.first("a")
+    bench = Instrumentation(reports)
+    bench.connect(Clock()).slowdown = 2
+    bench.watch(leader)
+
+    def ticks_to_handover() -> float | None:
+        bench.report_state()
+        milliseconds = reports.send.call_args.kwargs["handover"]
+        return milliseconds and round(milliseconds / (2 * 1000 * TICK))
+
+    assert ticks_to_handover() is None
+    group.disk("a").hold()
+    leader.propose(set_command("k", "v")).addErrback(lambda _: None)
+    group.turn()
+    group.ticks(3)
+    assert ticks_to_handover() == group.timing.stall_timeout - 3
+    group.ticks(group.timing.stall_timeout)
+    assert ticks_to_handover() == 0
 
 
 def test_leader_hears_over_slow_links_in_time_to_remain_the_leader() -> None:

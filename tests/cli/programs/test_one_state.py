@@ -17,6 +17,7 @@ from hraftd.client.mirrors import Mirror
 from hraftd.client.streams.event_stream import StreamRequest
 from hraftd.client.transport.waiters import sleep
 from tests.cli.programs.world import world
+from tests.client.real_world import RealWorld
 
 __all__ = ["world"]
 
@@ -68,23 +69,43 @@ def test_single_run_opens_a_watch_only_if_one_page_does_not_bring_its_keys(
     assert len(sent) == streams
 
 
-def test_prefix_that_changes_while_it_catches_up_is_read_at_the_index(
-    world, monkeypatch
+@pytest.mark.parametrize(("option", "watches"), [("", 0), ("--restart", 2)])
+def test_keys_are_watched_while_the_program_runs_only_to_restart_it(
+    world, option, watches
 ):
     world.type("set db/host 1", "set login/password 1")
-    world.begin("run --env db --env login --restart")
-    gate = Deferred()
+    world.begin(f"run --env db --env login {option}".strip())
+    assert len(world.programs) == 1
+    sites = world.shell.network.sites.values()
+    assert sum(len(site._watchers) for site in sites) == watches
+
+
+@pytest.mark.parametrize(("ahead", "behind"), [("a/k", "b/k"), ("b/k", "a/k")])
+@pytest.mark.parametrize("changes", [False, True])
+def test_prefix_that_is_behind_is_read_at_the_index_of_the_newest(
+    monkeypatch, ahead, behind, changes
+):
+    world, news, gate = RealWorld(), [], Deferred()
+    mirrors = PrefixMirrors(world.client, ["a/", "b/"], news.append, pytest.fail)
+    world.result_of(world.other.set(behind, "1"))
+    world.result_of(mirrors.load())
+    mirrors.follow(pytest.fail, has_cache=False)
+    index = world.result_of(world.other.set(ahead, "2"))
+    world.until(lambda: any(news))
     wait_for = Mirror.wait_for
-    with monkeypatch.context() as patch:
-        patch.setattr(
-            Mirror, "wait_for", lambda *it: gate.addCallback(lambda _: wait_for(*it))
-        )
-        world.type("set db/host 2")
-    # The password is newer than a change of the host that has not been read.
-    world.type("set db/host 3", "set login/password 3")
+    monkeypatch.setattr(
+        Mirror, "wait_for", lambda *it: gate.addCallback(lambda _: wait_for(*it))
+    )
+    reading = Deferred.fromCoroutine(mirrors.one_state())
+    assert not reading.called
+    if changes:
+        for key in ahead, behind:
+            world.result_of(world.other.set(key, "3"))
+        world.pass_time(1)
     gate.callback(None)
-    world.settle()
-    assert "because HOST changed" in world.errors
+    state = world.result_of(reading)
+    assert (dict(state.keys), state.index) == ({ahead: "2", behind: "1"}, index)
+    world.result_of(mirrors.close())
 
 
 def test_cache_is_one_file_and_never_mixes_two_states(world):
@@ -213,6 +234,8 @@ def test_cache_belongs_to_its_addresses_and_credentials():
     settings_file("db/").save({"db/host": "1"}, "c", 1)
     assert not list(settings_file("db/", addresses=["other:1"]).usable({}, {}))
     settings_file("db/", authorization=b"other").remove()
+    settings_file("db/", addresses=["other:1"]).remove()
+    settings_file("login/").remove()
     assert CACHE.exists()
     settings_file("db/").remove()
     assert not CACHE.exists()
