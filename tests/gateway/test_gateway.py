@@ -6,6 +6,7 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
+from hraftd.common.causes import Cause
 from hraftd.common.steps import run_to_completion
 from hraftd.common.tuning import DEFAULT_TUNING
 from hraftd.errors import LeadershipLost, LeaderUnreachable, Overloaded, Stopped
@@ -77,6 +78,16 @@ class WriteTests(Scripted):
         assert outcome == Written(7, TransactionResult(True, (Versioned("v", 3),)))
         [(encoded, _)] = self.server.proposed
         assert decode_command(encoded) == command
+
+    def test_refused_write_is_repeated_only_to_add_its_missing_authors(self) -> None:
+        for error, attempts in (
+            (Overloaded("too many wait"), 1),
+            (Overloaded("it is unsigned", Cause.AUTHORS_MISSING), 2),
+        ):
+            self.server.proposed.clear()
+            self.server.outcome = error
+            self.refusal(self.gateway.write(SET))
+            assert len(self.server.proposed) == attempts
 
     def test_write_timeout_is_configurable(self) -> None:
         outcome = self.new_gateway(write_timeout=1.5).write(SET)

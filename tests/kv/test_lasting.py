@@ -294,6 +294,18 @@ def test_pages_end_between_indexes():
     assert len(log.values_at("a/", log.index - 1)) == 1200
 
 
+@pytest.mark.parametrize(
+    ("limit", "size"),
+    [({"lasting_page_items": 3}, 3), ({"listing_bytes": 200}, 2), ({}, 5)],
+)
+def test_page_of_values_ends_at_its_limit_on_keys_or_on_bytes(limit, size):
+    log = Log("a/", **limit)
+    log.apply(Set(pairs("a/", 5, "v" * 100)))
+    page, _ = page_of_values(log.store, "a/", log.index, "")
+    assert len(page) == size
+    assert log.values_at("a/", log.index) == dict(pairs("a/", 5, "v" * 100))
+
+
 def test_dropping_a_prefix_keeps_what_another_still_covers():
     log = Log("a/")
     log.apply(Set((("a/x", "1"), ("a/b/y", "2"))))

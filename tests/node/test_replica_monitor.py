@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from hraftd.common.markers import MarkerFile
-from hraftd.common.releases import CURRENT
+from hraftd.common.releases import CURRENT, UNKNOWN
 from hraftd.node.replica_monitor import ReplicaMonitor
 from hraftd.server.problems import Disputed, Halted, Outvoted
 from tests.server.groups import cluster
@@ -16,8 +16,14 @@ pytestmark = pytest.mark.medium
 def monitor(server, directory=None, digest=1, release=CURRENT.release):
     """:param release: the release that the other members run."""
     store = SimpleNamespace(checksums=[digest].__iter__)
-    version = CURRENT._replace(release=release)
-    return ReplicaMonitor(server, store, directory, lambda _: version)
+
+    def version_of(peer):
+        # A node has no link to itself.
+        return (
+            UNKNOWN if peer == server.server_id else CURRENT._replace(release=release)
+        )
+
+    return ReplicaMonitor(server, store, directory, version_of)
 
 
 @pytest.mark.parametrize(
@@ -62,6 +68,7 @@ def test_verdict_outlasts_a_restart_but_only_in_the_same_cluster(
     assert verdicts() == before
 
     marker = MarkerFile(tmp_path, mark)
+    assert marker.read().decode() == group.servers["c"].cluster_id
     marker.write(b"another cluster")
     restart()
     assert not any(verdicts().values())

@@ -372,6 +372,39 @@ def test_node_warns_a_month_before_a_certificate_expires(
     assert "expires in 5 days" in what
 
 
+def test_node_warns_while_its_users_file_differs_from_the_adopted_text(
+    directory: Path, node: NodeSecurity
+) -> None:
+    node.startService()
+    add_user(directory, "app", ["read"])
+    poll(node)
+    text = node.current.file.text
+    node.follow_cluster((text, text))
+    assert list(node.weaknesses) == []
+    remove_user(directory, "app")
+    logged = poll(node)
+    (warning,) = node.weaknesses
+    assert "differs from the file that the cluster has taken" in warning
+    assert warning.endswith("this node refuses app")
+    assert warning in logged
+    # The change is repeated in the cluster.
+    node.follow_cluster((node.current.file.text, text))
+    assert list(node.weaknesses) == []
+
+
+def test_unreadable_users_of_the_cluster_are_logged_and_leave_only_admin(
+    directory: Path, node: NodeSecurity
+) -> None:
+    node.startService()
+    add_user(directory, "app", ["read"])
+    poll(node)
+    with capturedLogs() as events:
+        node.follow_cluster(("a b c\n", node.current.file.text))
+    (event,) = events
+    assert formatEvent(event).startswith("cannot use the cluster's users: ")
+    assert {user.name for user in node.current.users.by_digest.values()} == {"admin"}
+
+
 def test_hung_disk_does_not_prevent_the_node_from_stopping(directory: Path) -> None:
     reactor = SynchronousReactor()
     node = NodeSecurity(directory, [], reactor)

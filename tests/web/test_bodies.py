@@ -19,6 +19,7 @@ from hraftd.node.web.parsing.bodies import (
     pairs_in_steps,
     raw_value,
     successor,
+    users_change,
 )
 from hraftd.node.web.parsing.documents import LARGE_BYTES
 from hraftd.node.web.parsing.transactions import transaction_in_steps
@@ -295,6 +296,15 @@ def test_invalid_transfer_body_is_refused(body: bytes) -> None:
     with pytest.raises(Refusal) as refused:
         successor(body)
     assert refused.value.status == 400
+
+
+@pytest.mark.parametrize("size", [1, LARGE_BYTES], ids=["small", "large"])
+def test_change_of_the_users_requires_a_version_and_a_text(size: int) -> None:
+    fields = {"version": "1" * size, "text": "#" * size}
+    assert users_change(json.dumps(fields).encode()) == (*fields.values(),)
+    for missing, given_name in ("version", "text"), ("text", "version"):
+        with pytest.raises(Refusal, match=f"missing required field '{missing}'"):
+            users_change(json.dumps({given_name: fields[given_name]}).encode())
 
 
 def test_route_that_takes_no_body_accepts_only_an_empty_body_or_empty_object() -> None:

@@ -70,6 +70,15 @@ def test_refusal_names_the_denied_prefix():
     )
 
 
+@pytest.mark.parametrize(("method", "is_named"), [("GET", True), ("DELETE", False)])
+def test_refusal_blames_a_denied_prefix_only_if_nothing_else_is_missing(
+    method, is_named
+):
+    nodes = SecureNodes(dev="read deny:prod/secrets/")
+    answer = nodes.ask(f"{method} /key?prefix=prod/", "dev")
+    assert (answer.code, "is denied" in answer.json["error"]) == (403, is_named)
+
+
 PARTIAL = "Hraftd-Partial: true"
 
 

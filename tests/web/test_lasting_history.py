@@ -5,7 +5,7 @@ import pytest
 from hraftd import OutcomeUnknown, PreconditionFailed, Refused
 from hraftd.node.gateway.limits import Limits
 from hraftd.node.gateway.writes.authorship import Authorship
-from tests.tools.virtual_cluster import NOW, cluster
+from tests.tools.virtual_cluster import NOW, cluster, host_of
 from tests.web.secure import SecureNodes
 
 __all__ = ["cluster"]
@@ -222,6 +222,10 @@ def test_erasure_is_not_reported_as_done_while_a_member_may_lack_it(cluster):
         cluster.ask("a", lambda it: it.erase_history("flags/token"))
     cluster.start("c")
     cluster.ask("a", lambda it: it.erase_history("flags/token"))
+    # This time c responds to the node that asks, but hears nothing from the leader.
+    cluster.network.block((host_of("a"), host_of("c")))
+    with pytest.raises(OutcomeUnknown, match="may still be shown by c;"):
+        cluster.ask("b", lambda it: it.erase_history("flags/token"))
 
 
 def nodes_with_history():

@@ -163,6 +163,22 @@ def test_only_requests_for_many_keys_use_a_turn_and_wait_for_one(line, body, is_
     assert slicer.waiting == is_slow
 
 
+def test_listing_that_has_waited_for_a_fresh_state_also_waits_for_a_turn():
+    node = SmallNode()
+    slicer, turns = node.site.time_slicer, []
+    channel, transport = node.connection
+    channel.dataReceived(request("GET /key?level=strong"))
+    assert (codes(transport), slicer.waiting) == ([], 0)
+    slicer.has_time = lambda: False
+    turn = Deferred()
+    slicer.wait = lambda flow: turn
+    node.clock.pump([0.025] * 5)
+    assert codes(transport) == []
+    slicer.done = lambda: turns.append("done")
+    turn.callback(None)
+    assert (codes(transport), turns) == ([200], ["done"])
+
+
 def test_flood_changes_neither_the_limit_on_bodies_nor_the_end_of_a_connection():
     node = StalledNode()
     node.give_up(FLOOD_THRESHOLD)

@@ -301,6 +301,18 @@ def test_step_ends_after_its_work_even_if_frames_carry_little(size):
     assert (received.size, len(received.parts)) == (10 * len(one), 10)
 
 
+def test_step_takes_fewer_frames_the_more_data_they_carry():
+    def frames_taken(size):
+        conversation = Conversation(Random(SEED), [])
+        conversation.client.send_headers(1, [*REQUEST, (b":path", b"/")])
+        conversation.server.receive(conversation.client.data_to_send())
+        one = frame(DATA, 0, 1, bytes(size))
+        return conversation.server.receive(one * 20, 500).size // len(one)
+
+    # Copying is cheap, so a step still takes far more bytes than its work.
+    assert frames_taken(100) > frames_taken(FRAME_BYTES) > 1
+
+
 def test_upload_beyond_the_windows_is_acknowledged_with_its_padding():
     conversation = Conversation(Random(SEED), [FRAME_BYTES])
     client, sent = conversation.client, 0

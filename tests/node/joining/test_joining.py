@@ -20,6 +20,7 @@ from twisted.web.server import NOT_DONE_YET, Site
 
 from hraftd.errors import LeadershipLost, Stopped, UnreachableServer
 from hraftd.node import survey as survey_module
+from hraftd.node.gateway.etcd.roster_keeper import REMOVAL_IS_COMMITTED
 from hraftd.node.gateway.forwarding import OnFollower
 from hraftd.node.joining import joiner as joiner_module
 from hraftd.node.joining.attempts import JOIN_TIMEOUT, is_on_another_machine
@@ -563,6 +564,24 @@ class NotJoinedTests(Joining):
             member.server.outcome = outcome
             assert words in self.warned()
             assert len(member.server.newcomers) > 1
+
+    def test_only_a_committed_removal_is_reported_to_the_listener(self) -> None:
+        server, removals = self.member().server, []
+        server.outcome = MembershipConflict("node2 was removed")
+        self.joiner(on_removed=lambda: removals.append("removed"))
+        self.network.settle(LONGEST_PAUSE)
+        assert server.newcomers
+        assert not removals
+        server.outcome = MembershipConflict(f"node2 was removed{REMOVAL_IS_COMMITTED}")
+        self.network.settle(2 * LONGEST_PAUSE)
+        assert removals
+
+    def test_removed_node_without_a_listener_keeps_asking(self) -> None:
+        server = self.member().server
+        server.outcome = MembershipConflict(f"node2 was removed{REMOVAL_IS_COMMITTED}")
+        self.joiner()
+        self.network.settle(LONGEST_PAUSE)
+        assert len(server.newcomers) > 1
 
     def test_node_warns_if_its_join_target_is_not_in_a_cluster(self) -> None:
         self.member().server.cluster_id = None
