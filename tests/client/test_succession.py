@@ -1,55 +1,78 @@
 """When a client moves to the successor of its cluster, or to any replacement."""
 
 import gc
+from itertools import cycle
 
 import pytest
 from twisted.logger import capturedLogs
 
 from hraftd.client import Unavailable, blocking
-from tests.client import SILENT, A, B, FakeNode, FakeResponse, World, busy
+from hraftd.client.failover.cluster_pin import ANY, ClusterPin
+from hraftd.client.responses import Reply
+from hraftd.client.transport.connections import Connections
+from tests.client import SILENT, A, B, C, FakeNode, FakeResponse, World, busy
 
 VARIABLE = "HRAFTD_FOLLOW_REPLACEMENT"
 
 FORBIDDEN = FakeResponse(403, b"Forbidden")
+BAD_GATEWAY = FakeResponse(502, b"Bad Gateway")
 OVERLOADED = FakeResponse(503, {"error": "busy", "code": "overloaded"})
 
+RESTORED = {"cluster": "new", "restored": True}
 
-def served_by(cluster):
-    return FakeResponse(200, {"k": cluster}, {"Hraftd-Cluster": cluster, "ETag": '"1"'})
+
+def served_by(cluster, members=""):
+    headers = {"Hraftd-Cluster": cluster, "Hraftd-Members": members, "ETag": '"1"'}
+    return FakeResponse(200, {"k": cluster}, headers)
 
 
 class LeaderlessNode(FakeNode):
     """A node that has lost its leader after one request, and still answers probes."""
 
-    def __init__(self, health, stale_read):
+    def __init__(self, health, stale_read=SILENT, members=""):
         super().__init__(A, otherwise=busy())
-        self.script.append(served_by("old"))
-        self._health, self._stale_read = health, stale_read
+        self.script.append(served_by("old", members))
+        self.health, self._stale_read = health, stale_read
 
     def received(self, connection, asked):
         if asked.target == "/healthz":
-            connection.say(self._health)
+            self.answer_probe(connection)
         elif "level=none" in asked.target:
             connection.say(self._stale_read)
         else:
             super().received(connection, asked)
 
-
-def successor(request):
-    if request.headers["hraftd-if-cluster"] == "new":
-        return served_by("new")
-    facts = {"code": "wrong_cluster", "cluster": "new", "restored": True}
-    return FakeResponse(409, {"error": "another cluster", **facts})
+    def answer_probe(self, connection):
+        connection.say(self.health)
 
 
-def beside_a_successor(node):
+def successor(facts):
+    def respond(request):
+        if request.headers["hraftd-if-cluster"] == "new":
+            return served_by("new")
+        return FakeResponse(409, {"error": "other", "code": "wrong_cluster", **facts})
+
+    return FakeNode(B, otherwise=respond)
+
+
+def beside_a_successor(node, facts=RESTORED, **options):
     """Return a world whose client has used a node, before its successor appeared."""
-    world = World(A, B)
+    world = World(A, B, **options)
     world.network.sites[A] = node
     del world.network.sites[B]
     assert world.result_of(world.client.value("k")) == "old"
-    world.network.sites[B] = FakeNode(B, otherwise=successor)
+    world.network.sites[B] = successor(facts)
     return world
+
+
+def moves(world, seconds=3):
+    """Return whether a read is served by the new cluster, rather than by none."""
+    try:
+        return world.result_of(world.client.value("k", timeout=seconds)) == "new"
+    except Unavailable as error:
+        if "stays with cluster old" not in str(error):
+            raise
+        return False
 
 
 @pytest.mark.parametrize("forbids_health", [False, True])
@@ -59,7 +82,7 @@ def beside_a_successor(node):
         (served_by("old"), True),
         (OVERLOADED, True),
         (served_by("other"), False),
-        (FakeResponse(502, b"Bad Gateway"), False),
+        (BAD_GATEWAY, False),
     ],
 )
 def test_client_stays_while_a_node_may_be_in_its_cluster_even_behind_a_proxy(
@@ -67,18 +90,135 @@ def test_client_stays_while_a_node_may_be_in_its_cluster_even_behind_a_proxy(
 ):
     health = FORBIDDEN if forbids_health else answer
     world = beside_a_successor(LeaderlessNode(health, stale_read=answer))
-    reading = world.client.value("k", timeout=3)
-    if stays:
-        with pytest.raises(Unavailable, match="stays with cluster old"):
-            world.result_of(reading)
-    else:
-        assert world.result_of(reading) == "new"
+    assert moves(world) != stays
+
+
+@pytest.mark.parametrize(
+    ("facts", "follows_replacement", "is_successor"),
+    [
+        (RESTORED, False, True),
+        ({"cluster": "new", "recovered": True}, False, True),
+        ({"cluster": "new"}, False, False),
+        ({"cluster": "new"}, True, True),
+        ({"restored": True}, True, False),
+    ],
+)
+def test_client_moves_only_to_a_named_cluster_that_succeeds_its_own(
+    caplog, facts, follows_replacement, is_successor
+):
+    node = LeaderlessNode(BAD_GATEWAY, BAD_GATEWAY)
+    world = beside_a_successor(node, facts, follow_replacement=follows_replacement)
+    assert moves(world) == is_successor
+    assert ("cluster old has been replaced by new" in caplog.text) == is_successor
+
+
+def test_client_that_has_stayed_moves_once_its_cluster_is_gone():
+    node = LeaderlessNode(served_by("old"))
+    world = beside_a_successor(node)
+    assert not moves(world)
+    node.health = served_by("other")
+    assert moves(world)
+
+
+@pytest.mark.parametrize(("delay", "checks"), [(0, 3), (3.5, 1)])
+def test_checks_run_one_at_a_time_and_a_second_apart(delay, checks):
+    node, probes = LeaderlessNode(served_by("old")), []
+    world = beside_a_successor(node)
+    node.answer_probe = lambda it: probes.append(
+        world.clock.callLater(delay, it.say, node.health)
+    )
+    for _ in range(10):
+        assert not moves(world, seconds=0.25)
+    assert 1 <= len(probes) <= checks
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize(
+    ("timeout", "delay", "stays"),
+    [(3, 3.5, True), (3, 4.5, False), (18, 5.5, True), (18, 6.5, False)],
+)
+def test_node_is_gone_after_four_seconds_or_a_third_of_the_timeout(
+    timeout, delay, stays
+):
+    node = LeaderlessNode(served_by("old"))
+    world = beside_a_successor(node, timeout=timeout)
+    node.answer_probe = lambda it: world.clock.callLater(delay, it.say, node.health)
+    assert moves(world, seconds=9) != stays
+
+
+def test_client_stays_if_its_cluster_serves_a_request_during_the_check():
+    node = LeaderlessNode(SILENT)
+    world = beside_a_successor(node)
+    assert not moves(world, seconds=1)
+    node.otherwise = served_by("old")
+    assert world.result_of(world.client.value("k")) == "old"
+    world.pass_time(5)
+    assert world.result_of(world.client.value("k")) == "old"
+
+
+@pytest.mark.parametrize("cluster", ["old", "other"])
+def test_client_asks_the_members_whose_addresses_it_was_not_given(cluster):
+    node = LeaderlessNode(served_by("other"), members=f"host:no-port {C}")
+    world = beside_a_successor(node)
+    world.network.sites[C] = LeaderlessNode(served_by(cluster))
+    assert moves(world) == (cluster != "old")
+
+
+@pytest.mark.parametrize("cluster", ["old", "other"])
+def test_client_asks_every_ip_address_of_a_name(monkeypatch, cluster):
+    clusters = {"192.0.2.1": "other", "192.0.2.2": cluster}
+
+    async def probe(_, address, ip, *__):
+        return Reply(200, {"hraftd-cluster": clusters.get(ip, "other")}, {})
+
+    world = beside_a_successor(LeaderlessNode(served_by("other")))
+    monkeypatch.setattr(Connections, "several_ips", lambda *_: tuple(clusters))
+    monkeypatch.setattr(Connections, "probe", probe)
+    assert moves(world) == (cluster != "old")
+
+
+def test_client_finds_its_cluster_behind_the_load_balancer_of_the_successor():
+    world = beside_a_successor(LeaderlessNode(served_by("other")))
+    balancer = LeaderlessNode(SILENT)
+    balancer.script.clear()
+    balancer.otherwise = successor(RESTORED).otherwise
+    answers = cycle(map(served_by, ["new", "new", "new", "old"]))
+    balancer.answer_probe = lambda connection: connection.say(next(answers))
+    world.network.sites[B] = balancer
+    assert not moves(world)
+
+
+def test_of_two_clusters_that_serve_the_first_requests_only_one_is_believed():
+    world = World(A)
+    world[A].script.extend([SILENT, served_by("first")])
+    world[A].otherwise = served_by("first")
+    late = world.client.value("k")
+    world.until(lambda: world[A].asked)
+    assert world.result_of(world.client.value("k")) == "first"
+    world[A].connections[0].say(served_by("second"))
+    assert world.result_of(late) == "first"
+    assert world[A].asked[-1].headers["hraftd-if-cluster"] == "first"
+
+
+def test_only_the_first_cluster_with_an_id_is_pinned():
+    pin = ClusterPin()
+    changes = [pin.assume(cluster) for cluster in (None, "", ANY, "first", "second")]
+    assert (changes, pin.cluster) == ([False, False, False, True, False], "first")
+
+
+def test_addresses_belong_to_the_pinned_cluster_after_a_fork_and_a_move():
+    parent, child = ClusterPin(), ClusterPin()
+    headers = {"hraftd-cluster": "old", "hraftd-members": "member:1"}
+    parent.record_service(A, ANY, Reply(200, headers, {}))
+    child.inherit(parent)
+    parent.move(B, Reply(409, {"hraftd-members": C}, RESTORED))
+    assert (child.cluster, child.addresses) == ("old", {A, "member:1"})
+    assert (parent.cluster, parent.addresses) == ("new", {B, C})
 
 
 def test_client_that_closes_while_it_waits_for_a_silent_node_logs_no_error(caplog):
     world = beside_a_successor(LeaderlessNode(SILENT, stale_read=SILENT))
-    with pytest.raises(Unavailable, match="stays with cluster old"):
-        world.result_of(world.client.value("k", timeout=3))
+    assert not moves(world)
     with capturedLogs() as events:
         world.result_of(world.client.close())
         world.pass_time(5)
