@@ -1,5 +1,6 @@
 """Several prefixes are one state, and one cache."""
 
+import signal
 import tracemalloc
 from pathlib import Path
 from zlib import crc32
@@ -243,6 +244,71 @@ def test_cache_belongs_to_its_addresses_and_credentials():
 
 def test_keys_are_forgotten_if_they_were_deleted_but_not_for_a_rebuilt_cluster():
     settings_file("db/").save({"db/host": "1"}, "c", 5)
-    with pytest.raises(ValueError, match="rebuilt"):
-        settings_file("db/").save({}, "new", 9)
-    settings_file("db/").save({}, "c", 9)
+    for cluster, index in ("new", 9), ("c", 4):
+        with pytest.raises(ValueError, match="rebuilt"):
+            settings_file("db/").save({}, cluster, index)
+    settings_file("db/").save({}, "c", 5)
+
+
+def test_rebuilt_cluster_replaces_the_cache_if_a_prefix_was_empty_before():
+    settings_file("db/", "extra/").save({"db/host": "1"}, "c", 5)
+    settings_file("db/", "extra/").save({"db/host": "2"}, "new", 1)
+    [(_, cluster, keys)] = settings_file("db/").usable({}, {})
+    assert (cluster, keys) == ("new", {"db/host": "2"})
+
+
+def test_cache_of_another_command_is_explained_and_replaced_with_a_warning(caplog):
+    settings_file("db/").save({"db/host": "1"}, "c", 5)
+    file, problems, foreign = settings_file("login/"), {}, {}
+    assert not list(file.usable(problems, foreign))
+    reason = "it was written without the prefix 'login/'"
+    assert (problems, foreign) == ({}, {file.path: reason})
+    file.save({}, "new", 1)
+    assert f"replacing the cache {file.path}: {reason}" in caplog.text
+
+
+def test_same_keys_are_written_again_only_if_the_file_is_gone():
+    file, keys = settings_file("db/"), {"db/host": "1"}
+    file.save(keys, "c", 1)
+    content = CACHE.read_bytes()
+    file.save(keys, "c", 2)
+    assert CACHE.read_bytes() == content
+    CACHE.unlink()
+    problems = {}
+    assert (list(file.usable(problems, {})), problems) == ([], {})
+    file.save(keys, "c", 2)
+    assert CACHE.exists()
+
+
+def test_cache_of_2_0_0_serves_all_prefixes_or_none_and_can_be_removed():
+    CacheFiles(CACHE, "db/", ADDRESSES).save({"db/host": "1"}, "c", 1)
+    assert not list(settings_file("db/", "login/").usable({}, {}))
+    settings_file("db/").remove()
+    assert not CACHE.exists()
+
+
+def test_start_from_the_cache_warns_and_leaves_the_file_alone(world, caplog):
+    world.type("set db/host 1")
+    variables(world, "run --env db --cache cache")
+    content = CACHE.read_bytes()
+    world.shell.network.sites.clear()
+    assert variables(world, "run --env db --cache cache") == ("1", None)
+    assert "cache, and is not current" in caplog.text
+    assert CACHE.read_bytes() == content
+
+
+def test_signal_ends_the_wait_for_the_cluster_although_there_is_a_cache(world, caplog):
+    world.type("set db/host 1")
+    variables(world, "run --env db --cache cache")
+    world.shell.network.sites.clear()
+    running = world.shell.begin("run --env db --cache cache -- program")
+    world.send(signal.SIGTERM)
+    assert (world.shell.ended(running).status, len(world.programs)) == (143, 1)
+    assert "starts from" not in caplog.text
+
+
+def test_deleted_cache_is_written_again_without_a_change_of_the_settings(world):
+    world.type("set db/host 1")
+    world.begin("run --env db --restart --cache cache")
+    CACHE.unlink()
+    world.shell.until(CACHE.exists)

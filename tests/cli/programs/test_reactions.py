@@ -1,5 +1,7 @@
 """How often ``run`` and ``watch`` start their program, on a simulated clock."""
 
+import json
+
 import pytest
 
 from hraftd.cli.exit_codes import NOT_ACQUIRED, NOT_RUN
@@ -34,6 +36,21 @@ def test_restarted_program_sees_changes_made_while_it_was_stopping(
     world.end_program()
     assert [one.environment["X"] for one in world.programs] == ["1", "3"]
     assert not world.programs[-1].is_stopping
+
+
+@pytest.mark.parametrize(
+    ("names", "summary"),
+    [("edcba", "A, B, C, D, E"), ("fedcba", "A, B, C, D, E and 1 more")],
+)
+def test_restart_names_the_first_few_variables_that_changed(
+    world: World, tmp_path, names: str, summary: str
+) -> None:
+    file = tmp_path / "new.json"
+    file.write_text(json.dumps(dict.fromkeys(names, "secret")))
+    world.type("set app/x 1")
+    world.begin("run --env app/ --restart")
+    world.type(f"import '{file}' --prefix app")
+    assert world.errors.endswith(f"restarting the command because {summary} changed\n")
 
 
 def test_watch_runs_the_command_once_per_burst_of_changes(

@@ -3,6 +3,7 @@
 import errno
 import glob
 import os
+import signal
 import stat
 import struct
 import sys
@@ -11,7 +12,7 @@ from shlex import quote
 
 import pytest
 
-from hraftd.cli.exit_codes import NOT_RUN, USAGE
+from hraftd.cli.exit_codes import NOT_FOUND, NOT_RUN, USAGE
 from tests.cli import Terminal
 from tests.cli.programs import posix_only
 from tests.cli.programs.world import world
@@ -60,7 +61,11 @@ def test_new_file_is_private_and_an_old_one_keeps_its_access_and_links(world):
 def test_mistaken_arguments_change_nothing(world):
     world.type("set nginx/upstream/host a")
     assert world.shell.run("render site.j2 site.j2 --prefix nginx").status == USAGE
-    assert world.shell.run("render site.j2 - --prefix nginx --watch").status == USAGE
+    for option in "--watch", VALIDATE, f"-- {PROGRAM}":
+        preview = world.shell.run(f"render site.j2 - --prefix nginx {option}")
+        assert preview.status == USAGE
+    for option in "--validate 'missing {}'", "-- missing":
+        assert world.shell.run(f"{RENDER} {option}").status == NOT_FOUND
     assert world.shell.run(f"{RENDER} --optional other").status == USAGE
     assert world.shell.run(f"{RENDER} --validate 'nginx -t'").status == USAGE
     for files in ("site.j2 .", "site.j2 gone/site.conf", "gone site.conf"):
@@ -266,6 +271,55 @@ def test_command_has_no_timeout_without_watch(world):
     world.settle(35)
     assert not world.programs[0].is_stopping
     world.end_program()
+
+
+@posix_only
+def test_watch_reads_its_template_again_on_sighup_unless_it_is_invalid(world):
+    world.type("set nginx/upstream/host a")
+    world.begin(f"{RENDER} --watch")
+    world.end_program()
+    for text, note in ("new", "read site.j2 again"), ("{{", "stays in use"):
+        Path("site.j2").write_text(text)
+        world.send(signal.SIGHUP)
+        assert (OUTPUT.read_text(), note in world.errors) == ("new", True)
+        if text == "new":
+            world.end_program()
+    assert len(world.programs) == 2
+
+
+@pytest.mark.parametrize("during", ["validation", "reload", "wait"])
+@pytest.mark.parametrize(
+    ("number", "status"), [(signal.SIGINT, 0), (signal.SIGTERM, 143)]
+)
+def test_ctrl_c_is_the_normal_end_of_a_watch_at_any_moment(
+    world, during, number, status
+):
+    world.type("set nginx/upstream/host a")
+    world.begin(f"{RENDER} --watch {VALIDATE}")
+    for _ in range(["validation", "reload", "wait"].index(during)):
+        world.end_program()
+    world.send(number)
+    if during != "wait":
+        world.end_program(1)
+    assert ("because of SIGTERM" in world.errors) == bool(status)
+    assert "trying again" not in world.errors
+    assert world.status() == status
+
+
+def test_watch_says_why_it_cannot_render_and_does_not_retry(world):
+    world.begin(f"{RENDER} --watch")
+    world.settle(5)
+    [line] = world.errors.splitlines()
+    assert line.endswith("site.conf stays as it is until the keys change")
+
+
+@pytest.mark.parametrize("output", ["site.conf", "-"])
+def test_cache_serves_a_later_run_during_an_outage(world, output):
+    world.type("set nginx/upstream/host a")
+    world.type(f"render site.j2 {output} --prefix nginx --cache cache")
+    world.shell.network.sites.clear()
+    ran = world.shell.run("render site.j2 - --prefix nginx --cache cache")
+    assert ran.out == "server a;\n"
 
 
 def watched_path(channel):

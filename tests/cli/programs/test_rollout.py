@@ -7,11 +7,11 @@ from shlex import quote
 import pytest
 from twisted.internet.defer import succeed
 
-from hraftd.cli.exit_codes import NOT_RUN, USAGE
+from hraftd.cli.exit_codes import NOT_FOUND, NOT_RUN, USAGE
 from hraftd.cli.programs import checks
-from hraftd.cli.programs.signals import Signal, Signals
 from hraftd.cli.programs.supervisor import Outcome
 from hraftd.client.mirrors import Mirror
+from tests.cli.programs import posix_only
 from tests.cli.programs.world import FakeProgram, world
 
 __all__ = ["world"]
@@ -31,6 +31,8 @@ class FakeCheck(FakeProgram):
 
     #: Each check that is listed here has that status, or hangs if it is ``None``.
     forced = {}
+    #: The kinds of all the checks that have run.
+    log = []
 
     def __init__(self, *_, output, **__):
         super().__init__()
@@ -38,6 +40,7 @@ class FakeCheck(FakeProgram):
 
     def start(self, command, environment):
         kind = command[-1]
+        self.log.append(kind)
         bad = {"validate": "invalid", "ready": "unready"}.get(kind, "")
         status = self.forced.get(kind, int(environment.get("X") == bad))
         self._output.write(environment.get("SAYS", "").encode("latin-1"))
@@ -53,6 +56,7 @@ class FakeCheck(FakeProgram):
 def forced(world, monkeypatch):
     monkeypatch.setattr(checks, "Supervisor", FakeCheck)
     monkeypatch.setattr(FakeCheck, "forced", {})
+    monkeypatch.setattr(FakeCheck, "log", [])
     world.type("set app/x 1")
     return FakeCheck.forced
 
@@ -161,6 +165,109 @@ def test_first_start_validates_the_old_values_too(world, cache, forced):
     forced["validate"] = 1
     assert world.shell.run(f"{RUN} {VALIDATE} {cache} -- program").status == NOT_RUN
     assert not alive(world)
+
+
+def test_first_start_with_old_values_validates_the_new_ones_again(world, cache):
+    fill_cache(world, cache)
+    world.type("set app/x invalid")
+    world.begin(f"{RUN} {VALIDATE} {cache}")
+    world.settle()
+    assert FakeCheck.log.count("validate") > len(["new", "old"])
+
+
+def test_failed_validation_is_repeated_with_a_backoff_that_success_resets(
+    world, forced
+):
+    world.begin(f"{RUN} {VALIDATE}")
+    for value in "23":
+        forced["validate"] = 1
+        FakeCheck.log.clear()
+        world.type(f"set app/x {value}")
+        world.settle(7)
+        # Each follows a quiet second, and the pauses are 1, 2 and then 4 seconds.
+        assert len(FakeCheck.log) == 3
+        forced.clear()
+        world.settle(3)
+        finish_stopping(world)
+        assert values(world) == [value]
+
+
+def test_readiness_is_checked_often_at_first_and_then_every_second(world, forced):
+    forced["ready"] = 1
+    world.begin(f"{RUN} {READY}")
+    assert len(FakeCheck.log) == len([0, 0.1, 0.3, 0.7, 1.5])
+    FakeCheck.log.clear()
+    world.settle(4)
+    assert len(FakeCheck.log) == 4
+
+
+@pytest.mark.parametrize("status", [1, None], ids=["fails", "hangs"])
+def test_program_that_is_never_ready_keeps_running_and_takes_new_values(
+    world, forced, status
+):
+    forced["ready"] = status
+    world.begin(f"{RUN} {READY} --ready-timeout 3s")
+    assert "not ready" not in world.errors
+    world.settle()
+    assert world.errors.endswith("; still waiting\n")
+    assert not stopping(world)
+    world.type("set app/x 2")
+    world.settle()
+    assert stopping(world)
+
+
+def test_program_that_exits_before_it_is_first_ready_ends_the_command(world, forced):
+    forced["ready"] = 1
+    world.begin(ROLLING)
+    world.end_program(7)
+    assert (world.status(), len(world.programs)) == (7, 1)
+
+
+@pytest.mark.parametrize("is_stopping", [True, False])
+def test_signal_during_a_restart_starts_nothing_and_releases_the_lock(
+    world, is_stopping
+):
+    world.begin(ROLLING)
+    world.type("set app/x unready")
+    if not is_stopping:
+        finish_stopping(world)
+    world.send(signal.SIGTERM)
+    world.end_program(143)
+    assert (world.status(), alive(world)) == (143, [])
+    assert "app/lock" not in world.shell.run("list").out
+
+
+def test_rejected_values_get_another_try_after_any_others(world):
+    world.begin(f"{RUN} {READY}")
+    world.type("set app/x unready")
+    finish_stopping(world)
+    world.end_program(1)
+    world.type("set app/x 1")
+    assert not stopping(world)
+    world.type("set app/x unready")
+    assert stopping(world)
+
+
+@posix_only
+@pytest.mark.parametrize("line", [RUN, "present servers/a host:80"])
+def test_signal_to_reload_does_not_end_the_command(world, line):
+    world.shell.begin(f"{line} -- {quote(sys.executable)}")
+    world.settle()
+    world.send(signal.SIGHUP)
+    assert (world.signals[-1].ending, stopping(world)) == (None, [])
+    world.end_program()
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        f"{RUN} --validate missing -- program",
+        f"{RUN} --ready missing -- program",
+        "present servers/a host:80 -- missing",
+    ],
+)
+def test_missing_command_is_reported_before_anything_starts(world, line):
+    assert (world.shell.run(line).status, world.programs) == (NOT_FOUND, [])
 
 
 def test_command_without_a_readiness_check_is_not_repeated(world, cache, monkeypatch):
@@ -293,6 +400,9 @@ def test_key_is_present_while_the_program_passes_its_check(world, forced):
         forced["check"] = status
         world.settle(3)
         assert is_present(world) == (status == 0)
+    lines = running.screen.err.getvalue().splitlines()
+    verbs = [line.split()[2] for line in lines]
+    assert verbs == ["cannot", "keeping", "removing", "keeping", "removing", "keeping"]
     world.end_program(7)
     assert (world.shell.ended(running).status, is_present(world)) == (7, False)
 
@@ -309,15 +419,26 @@ def test_program_runs_during_an_outage_and_is_registered_afterwards(world):
     assert world.shell.ended(running).status == 0
 
 
-def test_key_is_removed_well_before_the_program_is_stopped(world, monkeypatch):
-    signals = Signals(None)
-    monkeypatch.setattr("tests.cli.programs.world.Signals", lambda _: signals)
+def test_key_is_removed_well_before_the_program_is_stopped(world):
     running = begin_present(world, "--drain 10s")
-    signals.ending = Signal(signal.SIGTERM)
-    for listener in list(signals.listeners):
-        listener(signals.ending)
-    world.settle()
+    world.send(signal.SIGTERM)
     assert (is_present(world), stopping(world)) == (False, [])
     world.settle(10)
     finish_stopping(world)
+    assert world.shell.ended(running).status == 143
+
+
+@pytest.mark.parametrize("problem", ["check", "outage"])
+def test_program_is_stopped_promptly_if_its_key_is_unset_or_out_of_reach(
+    world, forced, problem
+):
+    forced["check"] = int(problem == "check")
+    drain = "1m" if problem == "check" else "0"
+    running = begin_present(world, f"{CHECK} --drain {drain}")
+    if problem == "outage":
+        world.shell.group.cut("node0")
+    world.send(signal.SIGTERM)
+    world.settle()
+    finish_stopping(world)
+    world.shell.until(lambda: running.outcome.called)
     assert world.shell.ended(running).status == 143

@@ -2,6 +2,7 @@
 
 import sys
 from shlex import quote
+from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -10,7 +11,7 @@ from twisted.internet.defer import Deferred
 from hraftd.cli import dispatch
 from hraftd.cli.exit_codes import INTERRUPTED
 from hraftd.cli.programs import checks, hooks, lock, program
-from hraftd.cli.programs.signals import Signals
+from hraftd.cli.programs.signals import Signal, Signals
 from hraftd.cli.programs.supervisor import Outcome
 from hraftd.node.kv.codec import encode_command
 from hraftd.node.kv.commands import NEWEST_VERSION, RequireVersion
@@ -54,6 +55,8 @@ class World:
         self.shell.group.servers["node0"].propose(upgrade)
         self.programs: list[FakeProgram] = []
         self.running: list[commands.Running] = []
+        #: What receives the signals of each command that runs programs.
+        self.signals: list[Signals] = []
 
     def new_program(self, *_: object, **__: object) -> FakeProgram:
         self.programs.append(FakeProgram())
@@ -68,6 +71,15 @@ class World:
         line = f"{line} --debounce 1s -- {quote(sys.executable)}"
         self.running.append(self.shell.begin(line))
         self.settle()
+
+    def send(self, number: int) -> None:
+        """Send a signal to the latest command that runs programs."""
+        self.signals[-1].receive(Signal(number))
+        self.settle()
+
+    def status(self) -> int:
+        """Return the exit status of the latest command, which must have ended."""
+        return self.shell.ended(self.running.pop()).status
 
     @property
     def errors(self) -> str:
@@ -96,7 +108,10 @@ class World:
 def world(monkeypatch: pytest.MonkeyPatch) -> Iterator[World]:
     def prepare(name: str, options: Any, screen: Any) -> None:
         dispatch.prepare(name, options, screen)
-        options.signals = Signals(None)
+        reactor = SimpleNamespace(callFromThread=lambda call, *args: call(*args))
+        options.signals = Signals(reactor)
+        if getattr(options, "command", None):
+            world.signals.append(options.signals)
 
     world = World()
     monkeypatch.setattr(commands, "prepare", prepare)
