@@ -49,8 +49,6 @@ async def read_keys(client: Client, keys: Iterable[str]) -> dict[str, Item]:
             stored |= await _read_together(client, group)
         except NotAllowed:
             length = len(_common_prefix(group))
-            if not group:
-                raise
             if length == len(group[0]):
                 # A denied prefix may begin with this key.
                 stored |= await _read_alone(client, group.pop(0))
