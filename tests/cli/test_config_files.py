@@ -9,10 +9,11 @@ from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
 import pytest
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, fail
 
 from hraftd.cli.config_files import changes
 from hraftd.cli.config_files.importing import SIZEABLE
+from hraftd.cli.config_files.merging import is_excluded
 from hraftd.cli.exit_codes import (
     CONDITION_FAILED,
     DIFFERENT,
@@ -20,7 +21,7 @@ from hraftd.cli.exit_codes import (
     UNAVAILABLE,
     USAGE,
 )
-from hraftd.client import Client, Compacted
+from hraftd.client import Client, Compacted, NotAllowed
 from hraftd.client.failover.retry import Session
 from hraftd.node.gateway.limits import Limits
 from hraftd.node.kv.codec import encode_command
@@ -243,6 +244,10 @@ def test_keys_that_expire_are_neither_exported_nor_pruned(shell: Shell) -> None:
     checked = load(shell, {"a": 1}, "--prefix p --prune --check --json")
     assert checked.status == DIFFERENT
     assert json.loads(checked.out)["overrides"] == [*transient]
+    assert load(shell, {"a": 1}, "--prefix p --prune").out.splitlines() == [
+        *(f"kept    {key} (an override with a TTL)" for key in transient),
+        "nothing to do: 0 added, 0 changed, 0 deleted, 1 unchanged, 2 kept",
+    ]
     excluding = "--prefix p --prune --check --exclude login --exclude sum"
     assert load(shell, {"a": 1}, excluding).status == 0
     assert load(shell, {"sum": 1}, "--prefix p --dry-run").status == 0
@@ -302,6 +307,40 @@ def test_excluded_keys_are_neither_imported_nor_pruned(
     document = {"secret/a": 1, "x": 1}
     load(shell, document, f"--prefix app --prune --exclude '{excluded}'")
     assert stored(shell) == {"app/secret/a": "0", "app/secret/b": "0", "app/x": "1"}
+
+
+@pytest.mark.parametrize(
+    ("typed", "covered", "other"),
+    [
+        ("a[1]", "a[1]", "a[1]x"),
+        ("a[1]", "a[1]/b", "a[2]/b"),
+        ("*.key", "tls.key", "tls.keys"),
+        ("a?", "ab/c", "abc/d"),
+    ],
+)
+def test_exclusion_is_both_a_text_and_a_pattern(
+    typed: str, covered: str, other: str
+) -> None:
+    options = SimpleNamespace(exclude=[typed], prefix="app/", literal=False)
+    assert is_excluded(f"app/{covered}", options)
+    assert not is_excluded(f"app/{other}", options)
+
+
+def test_exclusion_of_every_key_needs_allow_empty(shell: Shell) -> None:
+    assert "leaves no keys" in load(shell, {"a": 1}, "--exclude a").err
+    assert load(shell, {"a": 1}, "--exclude a --allow-empty").status == 0
+
+
+@pytest.mark.medium
+def test_drastic_prune_is_announced_and_refused_if_nobody_can_be_asked(
+    shell: Shell, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    load(shell, dict.fromkeys(map(str, range(SIZEABLE)), 1), "--prefix p")
+    warning = f"--prune would delete {SIZEABLE} of the {SIZEABLE} keys under 'p/'"
+    assert warning in load(shell, {"a": 1}, "--prefix p --prune --dry-run").err
+    monkeypatch.setattr(sys, "stdin", None)
+    refused = load(shell, {"a": 1}, "--prefix p --prune")
+    assert refused.err == f"{warning}; if the files are complete, add --yes"
 
 
 @pytest.mark.medium
@@ -405,6 +444,20 @@ def test_only_changed_keys_count_towards_the_import_limit(
     assert load(shell, dict.fromkeys("abcdef", 1), "--prefix p/").status == 0
     assert load(shell, {"a": 1}, "--prefix p/ --prune").status == FAILED
     assert len(stored(shell)) == 6
+    assert load(shell, {"a": 1}, "--prefix p/ --prune --check").status == DIFFERENT
+    assert load(shell, dict.fromkeys("abc", 1), "--prefix p/ --prune").status == 0
+    assert len(stored(shell)) == 3
+
+
+def test_prune_stops_reading_once_it_has_found_too_many_keys(
+    shell: Shell, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    load(shell, dict.fromkeys("abcdefgh", 1), "--prefix p/")
+    monkeypatch.setattr(changes, "_LIMITS", Limits(max_operations=1))
+    seen = []
+    monkeypatch.setattr(changes, "is_setting", lambda it: seen.append(it.key) or True)
+    assert "at most 1 keys" in load(shell, {"a": 1}, "--prefix p/ --prune").err
+    assert seen == ["p/b", "p/c"]
 
 
 @pytest.mark.medium
@@ -425,6 +478,33 @@ def test_oversized_key_or_value_is_reported_with_its_line_number(
     refused = shell.run("import a.env")
     assert (refused.status, refused.err[:15]) == (FAILED, "a.env, line 2: ")
     assert stored(shell) == {}
+
+
+def test_key_and_value_of_the_largest_size_cause_no_warning(shell: Shell) -> None:
+    limits = Limits()
+    document = {"k" * limits.max_key_bytes: "v" * limits.max_value_bytes}
+    assert load(shell, document, "--dry-run").err == ""
+
+
+def test_key_that_begins_a_denied_prefix_is_compared_alone(
+    shell: Shell, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def deny(*_: object, **__: object) -> Deferred[Any]:
+        return fail(NotAllowed("it is denied", 403))
+
+    def page_reader(client: Client, prefix: str, level: str) -> Any:
+        if "db/secret".startswith(prefix):
+            return SimpleNamespace(read=deny)
+        return real(client, prefix, level)
+
+    load(shell, {"db": 1, "db2": 1})
+    real = Client._page_reader
+    monkeypatch.setattr(Client, "_page_reader", page_reader)
+    ran = load(shell, {"d": 1, "db": 1, "db2": 2}, "--dry-run")
+    assert ran.out.endswith("1 added, 1 changed, 0 deleted, 1 unchanged\n")
+    # A key that the user may not read must not count as absent.
+    monkeypatch.setattr(Client, "get", deny)
+    assert load(shell, {"d": 1}, "--dry-run").status == FAILED
 
 
 def test_export_is_consistent_even_if_keys_change_between_pages(
@@ -516,3 +596,15 @@ def test_doubled_prefix_is_refused_even_if_no_key_is_in_both(shell: Shell) -> No
     refused = load(shell, {"app/new": "1"}, "--prefix app/ --prune")
     assert "add --full-keys" in refused.err
     assert stored(shell) == {"app/live": "0"}
+
+
+@pytest.mark.parametrize(
+    ("old", "document"),
+    [("app/old", {"app/new": "1", "other": "1"}), ("app/app/old", {"app/new": "1"})],
+)
+def test_section_may_be_named_like_the_prefix(
+    shell: Shell, old: str, document: dict[str, str]
+) -> None:
+    load(shell, {old: "0"})
+    assert load(shell, document, "--prefix app/ --prune").status == 0
+    assert stored(shell) == {f"app/{key}": "1" for key in document}

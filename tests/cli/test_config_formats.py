@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 import pytest
 import yaml
 
-from hraftd.cli.config_files import json_format, reading
+from hraftd.cli.config_files import json_format, reading, toml_format
 from hraftd.cli.config_files.reading import read_settings
 from hraftd.cli.exit_codes import FAILED, USAGE, CommandError
 
@@ -390,6 +390,24 @@ def test_oversized_files_are_not_parsed(monkeypatch: pytest.MonkeyPatch) -> None
     assert "split it" in error("a.json", "[" + "?," * 20)
     monkeypatch.setattr(reading, "MAX_SIZE", 10)
     assert "larger than" in error("a.yaml", "?" * 11)
+
+
+@pytest.mark.parametrize(
+    ("text", "nodes"),
+    [
+        ("a = 1.5\nb = 'x, [y]' # c = 1\n", 4),
+        ("a.b = 1", 4),
+        ("a = [1, 2, 3]", 5),
+        ("a = {b = 1, c = 2}", 6),
+    ],
+)
+def test_toml_limit_counts_names_and_values(
+    monkeypatch: pytest.MonkeyPatch, text: str, nodes: int
+) -> None:
+    monkeypatch.setattr(toml_format, "MAX_NODES", nodes)
+    assert read("a.toml", text)
+    monkeypatch.setattr(toml_format, "MAX_NODES", nodes - 1)
+    assert "split it" in error("a.toml", text)
 
 
 def test_total_size_of_flattened_key_names_is_limited() -> None:

@@ -100,7 +100,7 @@ def test_client_stays_while_a_node_may_be_in_its_cluster_even_behind_a_proxy(
         ({"cluster": "new", "recovered": True}, False, True),
         ({"cluster": "new"}, False, False),
         ({"cluster": "new"}, True, True),
-        ({"restored": True}, True, False),
+        ({"cluster": None, "restored": True}, True, False),
     ],
 )
 def test_client_moves_only_to_a_named_cluster_that_succeeds_its_own(
@@ -153,7 +153,8 @@ def test_client_stays_if_its_cluster_serves_a_request_during_the_check():
     node.otherwise = served_by("old")
     assert world.result_of(world.client.value("k")) == "old"
     world.pass_time(5)
-    assert world.result_of(world.client.value("k")) == "old"
+    world.result_of(world.client.value("k"))
+    assert node.asked[-1].headers["hraftd-if-cluster"] == "old"
 
 
 @pytest.mark.parametrize("cluster", ["old", "other"])
