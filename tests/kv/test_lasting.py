@@ -1,11 +1,14 @@
 """The store records the changes under kept prefixes, and knows which it has lost."""
 
 import gc
+import itertools
 import tracemalloc
+from contextlib import nullcontext
 from random import Random
 
 import pytest
 from attrs import evolve
+from msgspec.structs import replace
 
 from hraftd.common.encoding.entries import CodecError
 from hraftd.common.steps import run_to_completion
@@ -36,6 +39,8 @@ from hraftd.node.kv.lasting.reading import (
     write_id,
     writes_at,
 )
+from hraftd.node.kv.lasting.table import Change
+from hraftd.node.kv.records import extra_bytes_of
 from hraftd.node.kv.scopes import Scope
 from hraftd.node.kv.store import KeyValueStore
 from hraftd.node.web.undo_plans import undoable_write
@@ -358,3 +363,221 @@ def test_damaged_snapshot_is_refused():
     *chunks, last = log.store.snapshot()
     with pytest.raises(CodecError, match="history is malformed"):
         restored([*chunks, last[:-1] + b"\xc1"])
+
+
+#: A change whose texts are empty.
+BLANK = Change(1, 0, 0, None, None, 1, "", None, None, False)
+
+
+@pytest.mark.parametrize(
+    ("fields", "text_bytes", "more"),
+    [
+        ({"key": "key", "old": b"old!", "new": b"fresh"}, 12, 0),
+        ({"user": "жук"}, 0, 6),
+        ({"address": "::1"}, 0, 3),
+        ({"key": "ж" * 100}, 100, extra_bytes_of(["ж" * 100])),
+    ],
+)
+def test_every_text_counts_towards_the_size_of_a_change(fields, text_bytes, more):
+    change = replace(BLANK, **fields)
+    assert change.text_bytes == text_bytes
+    assert change.size == BLANK.size + text_bytes + more
+
+
+#: The size of the change that ``Log.set`` makes to a new key such as ``a/0``.
+ONE = replace(BLANK, user="ann", key="a/0", new=b"v").size
+
+
+def test_table_fills_up_exactly_and_then_drops_its_oldest_change():
+    log = Log("a/", "b/", shared=SharedTuning(lasting_bytes=3 * ONE))
+    indexes = [log.set(key) for key in ("a/0", "b/0", "b/1")]
+    assert (len(log.changes()), log.complete_after("a/")) == (3, 1)
+    log.set("b/2")
+    lasting = log.store.lasting
+    assert [*lasting.keys("", "")] == ["b/0", "b/1", "b/2"]
+    assert (lasting.size, lasting.text_bytes) == (3 * ONE, 3 * len("b/0v"))
+    assert (log.complete_after("a/"), log.complete_after("b/")) == (indexes[0], 2)
+
+
+@pytest.mark.parametrize(("value", "fits"), [("v", True), ("vv", False)])
+def test_one_entry_may_fill_half_of_the_table(value, fits):
+    log = Log("a/", shared=SharedTuning(lasting_bytes=4 * ONE))
+    log.apply(Set((("a/0", "v"), ("a/1", value))))
+    assert len(log.changes()) == (2 if fits else 0)
+    assert log.complete_after("a/") == (1 if fits else log.index)
+
+
+@pytest.mark.parametrize("outside", [0, 1, 5])
+@pytest.mark.parametrize("inside", [2, 3, 4])
+def test_only_kept_keys_count_towards_the_limit_of_a_write(inside, outside):
+    most = 3
+    log = Log("a/x/", "a/y/", shared=SharedTuning(lasting_write_keys=most))
+    keys = (*pairs("a/b/", outside), *pairs("a/x/", inside - 1), ("a/y/0", "v"))
+    for command in (Set(keys), DeletePrefix("a/")):
+        log.apply(command)
+        changes = [it for it in log.changes() if it.index == log.index]
+        total = 0 if outside else inside
+        assert [it.total for it in changes] == (
+            [total] * inside if inside <= most else []
+        )
+        assert log.complete_after("a/y/") == (2 if inside <= most else log.index)
+
+
+def test_ephemeral_key_without_a_ttl_is_not_a_permanent_value():
+    log = Log("a/")
+    log.set("a/data")
+    log.apply(MarkedTransaction((), (Set((("a/data", "x"), ("a/lock", "x"))),)))
+    assert [(it.key, it.is_temporary) for it in log.changes()] == [
+        ("a/data", False),
+        ("a/data", True),
+    ]
+    assert log.values_at("a/", log.index) == {}
+
+
+def test_deletion_is_not_a_temporary_value():
+    log = Log("a/")
+    log.set("a/x")
+    log.apply(Delete("a/x"))
+    assert (log.changes()[-1].new, log.changes()[-1].is_temporary) == (None, False)
+
+
+def test_write_is_not_undoable_if_a_gap_has_its_index():
+    """The write that was too long to record may have followed it."""
+    log = Log("a/", shared=SharedTuning(lasting_write_keys=2))
+    writes = Set(pairs("a/", 1)), Set(pairs("a/", 3))
+    batch = Batch(tuple(batched(write, None) for write in writes), 100)
+    log.apply(batch, Author("ann"), Author("bob"))
+    with pytest.raises(Refusal, match="incomplete"):
+        log.undo(f"{log.index}.1")
+
+
+def erase(key):
+    return EraseHistory((Scope(key, is_prefix=False),), TIME)
+
+
+@pytest.mark.parametrize(
+    ("later", "reason"),
+    [
+        ([], None),
+        ([erase("a/other")], None),
+        ([erase("a/gone")], "incomplete"),
+        ([Set((("a/set", "v"),))], "'a/set' has changed"),
+        # The history records none of these writes.
+        ([Set((("a/gone", "v"),), 30)], "'a/gone' has changed"),
+        ([Set((("a/brief", "v"),), 30)], "'a/brief' has changed"),
+        ([Delete("a/brief")], "'a/brief' has changed"),
+        ([Set(pairs("a/go", 4))], "incomplete"),
+        ([Set(pairs("a/other/", 4))], None),
+    ],
+)
+def test_write_is_undoable_while_its_keys_are_known_to_be_unchanged(later, reason):
+    log = Log("a/", shared=SharedTuning(lasting_write_keys=3))
+    log.apply(Set((("a/brief", "old"), ("a/gone", "old"))))
+    then = Set((("a/set", "v"),)), Set((("a/brief", "v"),), 30), Delete("a/gone")
+    log.apply(Transaction((), then))
+    index = log.index
+    for command in later:
+        log.apply(command)
+    with pytest.raises(Refusal, match=reason) if reason else nullcontext():
+        assert len(log.undo(index)) == len(then)
+
+
+@pytest.mark.parametrize(
+    ("scopes", "after", "since", "expected"),
+    [
+        ([Scope("a/x")], 0, 0, ["a/x", "a/x/1", "a/xy"]),
+        ([Scope("a/x", False)], 0, 0, ["a/x"]),
+        ([Scope("a/x", False), Scope("a/x/")], 0, 0, ["a/x", "a/x/1"]),
+        ([Scope("a/")], 3, 0, ["a/xy", "a/z"]),
+        ([Scope("a/")], 0, TIME + 3, ["a/x/1", "a/xy", "a/z"]),
+        # The time of the last change is unknown.
+        ([Scope("a/")], 0, TIME + 99, ["a/z"]),
+    ],
+)
+@pytest.mark.parametrize("items", [1, 10])
+def test_pages_have_the_selected_changes(scopes, after, since, expected, items):
+    log = Log("a/", lasting_page_items=items)
+    for key in ("a/x", "a/x/1", "a/xy"):
+        log.set(key)
+    log.store.apply(log.index + 1, encode_command(Set((("a/z", "v"),))))
+    pages, more = [], True
+    while more:
+        page, more = page_of_changes(log.store, scopes, after, since)
+        pages.append(tuple(it.key for it in page))
+        after = page[-1].index
+    assert pages == [*itertools.batched(expected, items, strict=False)]
+
+
+@pytest.mark.parametrize(("room", "size"), [(8, 2), (9, 3)])
+def test_page_of_changes_ends_once_it_has_used_its_bytes(room, size):
+    log = Log("a/", listing_bytes=room)
+    for number in range(4):
+        log.set(f"a/{number}")
+    page, more = page_of_changes(log.store, [Scope("a/")], 0, 0)
+    assert (len(page), more) == (size, True)
+
+
+def test_only_later_erasures_of_the_same_keys_hide_old_values():
+    log = Log("a/", shared=SharedTuning(lasting_write_keys=1))
+    log.apply(erase("a/x"))
+    erased = log.index
+    log.apply(Set(pairs("a/", 2)))
+    lasting = log.store.lasting
+    assert (
+        lasting.last_erasure == lasting.erased_after(Scope("a/"), erased - 1) == erased
+    )
+    assert not lasting.erased_after(Scope("a/"), erased)
+    assert not lasting.erased_after(Scope("a/y"), erased - 1)
+
+
+@pytest.mark.parametrize("erased_first", [False, True])
+def test_oldest_gaps_merge_beyond_the_limit_and_keep_an_erasure(erased_first):
+    log = Log("a/", shared=SharedTuning(lasting_write_keys=1, lasting_gaps=2))
+    gaps = [Set(pairs("a/x/", 2)), erase("a/y")]
+    for command in reversed(gaps) if erased_first else gaps:
+        log.apply(command)
+    merged = log.index
+    assert log.complete_after("a/other") == 1
+    log.apply(erase("b/x"))
+    assert log.complete_after("a/other") == merged
+    assert log.store.lasting.erased_after(Scope("a/y"), 1) == merged
+
+
+@pytest.mark.parametrize("many_keys", [1, 100])
+@pytest.mark.parametrize(
+    "last", [erase("a/secret"), KeepHistory("a/", False, TIME), Set(pairs("b/", 2))]
+)
+def test_key_is_forgotten_with_its_last_change(last, many_keys):
+    """An erased key keeps only its gap."""
+    limits = SharedTuning(lasting_changes=2, lasting_bytes=5 * ONE)
+    log = Log("a/", "b/", shared=limits, many_keys=many_keys)
+    for key in ("a/secret", "b/busy"):
+        log.set(key)
+        log.set(key)
+        log.apply(Delete(key))
+    incomplete = log.complete_after("b/busy")
+    log.apply(last)
+    names = b"".join(data for _, data in log.store.lasting.items()).count(b"a/secret")
+    assert names == isinstance(last, EraseHistory)
+    assert log.complete_after("b/busy") == incomplete
+
+
+def test_keeping_a_prefix_again_changes_nothing():
+    log = Log("a/b/", "a/")
+    before = [*log.store.lasting.items()]
+    log.apply(KeepHistory("a/", True, TIME))
+    log.apply(KeepHistory("c/", False, TIME))
+    assert [*log.store.lasting.items()] == before
+    assert (log.complete_after("a/"), log.complete_after("a/b/")) == (2, 1)
+
+
+def test_erasure_survives_a_snapshot_without_any_kept_prefix():
+    log = Log()
+    assert not [*log.store.lasting.items()]
+    log.apply(erase("k"))
+    assert restored(log.store.snapshot()).lasting.last_erasure == log.index
+
+
+def test_history_in_a_later_format_is_refused():
+    with pytest.raises(CodecError, match="unknown format"):
+        Log().store.lasting.load(b"2", b"")

@@ -1,12 +1,16 @@
 """The lasting history in whole nodes: who and when, how long it lasts, and erasures."""
 
 import pytest
+from attrs import evolve
+from twisted.python.failure import Failure
 
 from hraftd import OutcomeUnknown, PreconditionFailed, Refused
+from hraftd.common.tuning import DEFAULT_TUNING, SharedTuning
 from hraftd.node.gateway.limits import Limits
 from hraftd.node.gateway.writes.authorship import Authorship
 from tests.tools.virtual_cluster import NOW, cluster, host_of
-from tests.web.secure import SecureNodes
+from tests.web.monitoring import Audited
+from tests.web.secure import SecureNodes, request
 
 __all__ = ["cluster"]
 
@@ -146,7 +150,8 @@ def test_restore_keeps_the_changes_but_ends_their_completeness(cluster):
     restored = cluster.succeed("POST /restore", backup, name="a").content["index"]
     found = history(cluster, "b")
     assert (values(found), found["complete_after"]) == ([(None, "v")], restored)
-    assert cluster.request(f"GET /export?prefix=flags/&at={index}").status == 410
+    refused = cluster.request(f"GET /export?prefix=flags/&at={index}")
+    assert (refused.status, refused.content["first"]) == (410, restored + 1)
     assert cluster.ask("a", lambda it: it.values_at("flags/", restored)) == {}
 
 
@@ -228,6 +233,75 @@ def test_erasure_is_not_reported_as_done_while_a_member_may_lack_it(cluster):
         cluster.ask("b", lambda it: it.erase_history("flags/token"))
 
 
+@pytest.mark.medium
+def test_erasure_is_confirmed_without_delay_while_other_writes_continue(cluster):
+    keep(cluster)
+    erasure = cluster.begin("DELETE /history?key=flags/x&forward", name="b")
+    start = cluster.world.now
+    while not erasure.is_over:
+        put(cluster, "busy", "v")
+    assert cluster.finish(erasure).status == 200
+    assert cluster.world.now - start < 1
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize(
+    "line",
+    [
+        "GET /history?prefix=flags/&level=linearizable",
+        "GET /export?prefix=flags/&at={}&level=none",
+        "GET /undo?write={}&level=none",
+    ],
+)
+def test_follower_that_lags_catches_up_before_it_responds(cluster, line):
+    keep(cluster)
+    link = host_of("a"), host_of("c")
+    cluster.network.block(link)
+    index = put(cluster, "flags/x", "v")
+    reading = cluster.begin(line.format(index), name="c")
+    cluster.wait(0.05)
+    cluster.network.unblock(link)
+    assert b"flags/x" in cluster.finish(reading).body
+
+
+@pytest.mark.medium
+def test_client_reads_every_page_of_what_it_selects(cluster):
+    cluster.tuning = evolve(DEFAULT_TUNING, lasting_page_items=2)
+    keep(cluster)
+    old = put(cluster, "flags/x/old", "v")
+    cluster.wait(10)
+    keys = ["flags/x", "flags/x/1", "flags/x/2", "flags/x/3"]
+    for key in keys:
+        put(cluster, key, "v")
+    last = put(cluster, "flags/xy", "v")
+
+    def selected(**options):
+        found = cluster.ask("a", lambda it: it.history("flags/x", **options))
+        return [it.key for it in found.changes]
+
+    assert selected() == selected(since=20) == ["flags/x/old", *keys]
+    assert selected(since=5) == selected(after=old) == keys
+    assert selected(after=old, literal=True) == [*keys, "flags/xy"]
+    before = cluster.ask("a", lambda it: it.values_at("flags/", last - 1))
+    assert before == dict.fromkeys(["flags/x/old", *keys], "v")
+
+
+@pytest.mark.medium
+def test_only_one_of_two_simultaneous_undos_succeeds(cluster):
+    keep(cluster)
+    index = put(cluster, "flags/x", "v")
+    cluster.disk("a").hang()
+    cluster.disk("b").hang()
+    undos = [cluster.send("a", lambda it: it.undo(index)) for _ in range(2)]
+    cluster.wait(0.1)
+    cluster.disk("a").resume()
+    cluster.disk("b").resume()
+    cluster.until(lambda: all(undos))
+    [lost] = [it.value for [it] in undos if isinstance(it, Failure)]
+    assert isinstance(lost, PreconditionFailed)
+    assert "has just changed" in str(lost)
+
+
 def nodes_with_history():
     nodes = SecureNodes(
         dev="write:flags/ deny:flags/secret/", guest="read:flags/a/", other="write:x/"
@@ -274,3 +348,37 @@ def test_users_see_authors_but_nothing_of_keys_that_they_may_not_read():
     refused = nodes.ask(f"GET /undo?write={change['write']}", "guest")
     assert (refused.code, "flags/b" in refused.json["error"]) == (409, False)
     assert nodes.ask("GET /kept-prefixes", "guest").json == {"prefixes": ["flags/"]}
+    assert nodes.ask("GET /kept-prefixes", "admin").json == {
+        "prefixes": ["flags/", "x/"]
+    }
+
+
+def test_user_sees_a_kept_prefix_that_lies_within_its_rights():
+    nodes = SecureNodes(guest="read:flags/")
+    nodes.ask("PUT /kept-prefixes?prefix=flags/a/", "admin")
+    assert nodes.ask("GET /kept-prefixes", "guest").json == {"prefixes": ["flags/a/"]}
+
+
+@pytest.mark.parametrize("route", ["PUT /kept-prefixes", "DELETE /history"])
+def test_change_refuses_a_precondition_and_is_audited_with_its_prefix(route):
+    audited, line = Audited(), f"{route}?prefix=flags/"
+    assert audited.ask(line, None, "", 'If-Match: "1"')["status"] == 400
+    logged = audited.ask(line, None, "")
+    assert (logged["status"], logged["prefix"]) == (200, "flags/")
+
+
+@pytest.mark.medium
+def test_prefix_beyond_the_limit_is_refused(cluster):
+    cluster.tuning = evolve(DEFAULT_TUNING, shared=SharedTuning(lasting_prefixes=1))
+    keep(cluster)
+    with pytest.raises(Refused, match="at most 1 prefixes"):
+        cluster.ask("a", lambda it: it.keep_history("more/"))
+
+
+def test_read_waits_until_there_is_room_for_its_response():
+    connection, _ = nodes_with_history().connect()
+    budget = connection.node.site.output_budget
+    budget.add(budget.limit)
+    assert not connection.send(request("GET /history?prefix=flags/a/", "guest"))
+    budget.add(-budget.limit)
+    assert connection.send(b"").startswith(b"HTTP/1.1 200")
