@@ -10,6 +10,7 @@ from twisted.internet.defer import succeed
 from hraftd import Refused
 from hraftd.cli.dispatch import describe_error
 from hraftd.cli.exit_codes import CONDITION_FAILED, DONE, FAILED, USAGE
+from hraftd.node.web.routes import history as routes
 from hraftd.node.web.routes.history import HistoryAPI
 from tests.cli import Shell, Terminal
 
@@ -175,6 +176,8 @@ def test_erasure_leaves_the_history_incomplete_only_for_its_key(shell, monkeypat
         ("history", USAGE, "PREFIX"),
         ("history flags/ --keep --erase", USAGE, "not allowed with"),
         ("history flags/ --erase --since 1d", USAGE, "--since"),
+        ("history flags/ --keep --after 0", USAGE, "--after"),
+        ("history --kept --since 1d", USAGE, "--since"),
         ("history '' --erase", USAGE, "empty"),
     ],
 )
@@ -198,3 +201,48 @@ def test_names_and_values_stay_text_in_a_terminal(shell):
         out = shell.run(line).out
         assert "title" in out
         assert "\x1b" not in out
+
+
+@pytest.mark.parametrize(
+    ("user", "address", "shown"),
+    [("ann", "::1", "ann"), (None, "::1", "::1"), (None, None, "-")],
+)
+def test_author_is_the_user_or_else_the_address(
+    shell, monkeypatch, user, address, shown
+):
+    """The time of a write that no gateway has signed is unknown too."""
+    index = write(shell, "set flags/a 1")
+    described = routes._described
+    fields = {"user": user, "address": address, "time": None}
+    monkeypatch.setattr(routes, "_described", lambda it: described(it) | fields)
+    assert shell.run("history flags/").out.startswith(f"{index}  -  {shown}  flags/a")
+    assert json.loads(shell.run("history flags/ --json").out).items() > fields.items()
+
+
+def test_changes_say_what_they_have_done(shell):
+    shell.run("set flags/a 1")
+    index = write(shell, "delete flags/a")
+    assert re.fullmatch(
+        r"flags/a  \(none\) -> 1\ndone, index \d+: 1 key reverted\n",
+        shell.run(f"undo {index}").out,
+    )
+    assert shell.run("history more --keep").out.endswith("of 'more/' is kept\n")
+    assert json.loads(shell.run("history m --kept --json").out) == {"prefix": "more/"}
+
+
+def test_deleted_key_is_shown_if_a_wider_prefix_keeps_it(shell):
+    for line in ("history flags/a/ --keep", "set flags/a 1", "delete flags/a"):
+        shell.run(line)
+    ran = shell.run("history flags/a")
+    assert ran.out.endswith("flags/a  1 -> (none)\n")
+    assert ran.err.startswith("hraftd history: complete from")
+
+
+@pytest.mark.parametrize(
+    ("prefix", "advised"),
+    [("etcd/key/", "PREFIX"), ("et --literal", "PREFIX"), ("etc/", "etc/")],
+)
+def test_advice_never_names_a_prefix_that_overlaps_the_keys_of_etcd(
+    shell, prefix, advised
+):
+    assert f"hraftd history {advised} --keep" in shell.run(f"history {prefix}").err

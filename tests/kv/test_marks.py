@@ -24,6 +24,7 @@ from hraftd.node.kv.commands import (
     Transaction,
 )
 from hraftd.node.kv.conditions import ChangedAt
+from hraftd.node.kv.etcd.layout import LEASED, LEASES
 from hraftd.node.kv.records import Mark, mark_of
 from hraftd.node.kv.restoring import LeftOut
 from hraftd.node.kv.store import KeyValueStore
@@ -159,6 +160,27 @@ def test_restore_takes_marked_keys_from_the_cluster_and_live_data_from_the_backu
         totals.expired += counts.expired
         totals.occupied += counts.occupied
     assert min(totals.released, totals.expired, totals.occupied) > 0
+
+
+def test_etcd_keys_are_counted_only_if_the_cluster_lacks_their_attachment():
+    backup, node = Node(), Node()
+    attachments = [Set(((f"{LEASED}7/{key}", ""),)) for key in KEYS]
+    # A lease that has run out is not a user's key.
+    backup.write(None, Set(((f"{LEASES}7", "60"),), 100), *attachments)
+    node.write(None, *attachments[:5])
+    node.upload(backup)
+    node.apply(Timestamped(100, Transaction((), (Get("k"),))))
+    counts = run_to_completion(node.store.count_left_out())
+    assert counts == LeftOut(leased=len(KEYS) - 5)
+
+
+@pytest.mark.parametrize(("leaves", "pauses"), [(0, False), (3, True)])
+def test_counting_pauses_only_if_there_are_many_keys(leaves, pauses):
+    backup, node = Node(), Node()
+    keys = KEYS[: leaves * SMALL.leaf_keys + 1]
+    backup.write(Mark.PRESENCE, *(Set(((key, "v"),)) for key in keys))
+    node.upload(backup)
+    assert bool([*node.store.count_left_out()]) == pauses
 
 
 def test_restore_in_an_older_log_still_brings_back_an_expired_key():
