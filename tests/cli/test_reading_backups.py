@@ -17,9 +17,18 @@ from hraftd.cli.dispatch import perform, prepare
 from hraftd.cli.exit_codes import CONDITION_FAILED, FAILED, USAGE, CommandError
 from hraftd.cli.offline.backups import BackupKeys, inspect
 from hraftd.cli.output import Screen
-from hraftd.node.gateway.backups.backup_file import BackupHeader, BackupReader, frame
+from hraftd.node.gateway.backups.backup_file import (
+    BackupDamaged,
+    BackupHeader,
+    BackupReader,
+    frame,
+)
+from hraftd.node.gateway.backups.contents import read_contents
 from hraftd.node.kv.codec import encode_command
 from hraftd.node.kv.commands import Set, Timestamped
+from hraftd.node.kv.records import INDEX_BYTES
+from hraftd.node.kv.snapshot import DEADLINES, KEYS, encode_items
+from hraftd.node.kv.snapshot_header import Header, encode_header
 from hraftd.node.kv.store import KeyValueStore
 from tests.released.stored import listing
 
@@ -92,6 +101,36 @@ def test_backup_that_cannot_be_read_is_an_error_and_not_an_empty_store(
     assert run(*command, tmp_path) == (FAILED, "")
     monkeypatch.setattr("sys.stdin", None)
     assert run(*command, "-") == (USAGE, "")
+
+
+def chunk(header: Header, kind: bytes, record: bytes) -> bytes:
+    return encode_header(header) + encode_items(kind, [(b"k", record)])
+
+
+@pytest.mark.parametrize(
+    ("chunks", "reason"),
+    [
+        ([], "number of keys"),
+        ([chunk(Header(2), KEYS, bytes(INDEX_BYTES))], "number of keys"),
+        ([chunk(Header(1, deadlines=1), KEYS, bytes(INDEX_BYTES))], "number of keys"),
+        ([chunk(Header(1), KEYS, bytes(INDEX_BYTES - 1))], "truncated"),
+        ([chunk(Header(0), b"Z", b"")], "unknown snapshot chunk type"),
+    ],
+)
+def test_malformed_contents_are_refused(chunks: list[bytes], reason: str) -> None:
+    with pytest.raises(BackupDamaged, match=reason):
+        [*read_contents(iter(chunks))]
+
+
+def test_optional_chunk_of_a_later_release_is_skipped() -> None:
+    chunks = [chunk(Header(1), KEYS, bytes(INDEX_BYTES)), b"z anything"]
+    assert [it.key for it in read_contents(iter(chunks))] == ["k"]
+
+
+@pytest.mark.parametrize(("deadline", "left"), [(6500, 1.5), (4000, 0)])
+def test_overdue_key_has_no_time_left(deadline: int, left: float) -> None:
+    first = chunk(Header(0, deadlines=1, clock=5000), DEADLINES, deadline.to_bytes(8))
+    assert [*read_contents(iter([first]))] == [("k", left)]
 
 
 def test_backup_that_holds_a_key_twice_is_corrupt(backup: Path) -> None:

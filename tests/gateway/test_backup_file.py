@@ -62,6 +62,12 @@ def test_backup_with_an_impossible_index_is_refused() -> None:
         read(backup_of(b"x").replace(b'"index": 42', b'"index": 1' + b"0" * 17))
 
 
+@pytest.mark.parametrize("field", [b'"time": ', b'"clock": '])
+def test_backup_with_a_negative_time_is_refused(field: bytes) -> None:
+    with pytest.raises(BackupDamaged, match="header is corrupt"):
+        read(backup_of(b"x").replace(field + b"0", field + b"-1"))
+
+
 def test_flipped_bit_is_detected_unless_it_is_in_the_metadata() -> None:
     whole = backup_of(b"some", b"pieces")
     refused = 0

@@ -423,6 +423,14 @@ def test_only_kept_keys_count_towards_the_limit_of_a_write(inside, outside):
         assert log.complete_after("a/y/") == (2 if inside <= most else log.index)
 
 
+def test_gap_of_a_long_prefix_delete_covers_the_keys_that_were_not_read():
+    log = Log("a/", shared=SharedTuning(lasting_write_keys=2))
+    for key in ("a/x/1", "a/x/2", "a/x/3", "a/y"):
+        log.set(key)
+    log.apply(DeletePrefix("a/"))
+    assert log.complete_after("a/y") == log.index
+
+
 def test_ephemeral_key_without_a_ttl_is_not_a_permanent_value():
     log = Log("a/")
     log.set("a/data")

@@ -1,5 +1,7 @@
 """The lasting history in whole nodes: who and when, how long it lasts, and erasures."""
 
+from types import SimpleNamespace
+
 import pytest
 from attrs import evolve
 from twisted.python.failure import Failure
@@ -8,9 +10,12 @@ from hraftd import OutcomeUnknown, PreconditionFailed, Refused
 from hraftd.common.tuning import DEFAULT_TUNING, SharedTuning
 from hraftd.node.gateway.limits import Limits
 from hraftd.node.gateway.writes.authorship import Authorship
+from tests.laws.nodes import enable_authentication
+from tests.tools.site_cluster import SiteCluster
+from tests.tools.sites import build_gateway, build_site
 from tests.tools.virtual_cluster import NOW, cluster, host_of
 from tests.web.monitoring import Audited
-from tests.web.secure import SecureNodes, request
+from tests.web.secure import Connection, Directory, SecureNodes, request
 
 __all__ = ["cluster"]
 
@@ -231,6 +236,27 @@ def test_erasure_is_not_reported_as_done_while_a_member_may_lack_it(cluster):
     cluster.network.block((host_of("a"), host_of("c")))
     with pytest.raises(OutcomeUnknown, match="may still be shown by c;"):
         cluster.ask("b", lambda it: it.erase_history("flags/token"))
+
+
+@pytest.mark.medium
+def test_erasure_awaits_no_member_if_etcd_authentication_is_enabled(cluster):
+    """Such a member serves nothing until it has caught up."""
+    keep(cluster)
+    cluster.credentials = enable_authentication(cluster)
+    cluster.kill("c")
+    cluster.succeed("DELETE /history?key=flags/x", name="a")
+
+
+def test_erasure_awaits_every_member_of_a_secure_cluster():
+    group = SiteCluster().group
+    group.kill("c")
+    server, clock = group.servers["a"], group.clock
+    gateway = build_gateway(server, group.stores["a"], clock)
+    site = build_site(gateway, server, clock, security=Directory())
+    connection = Connection(SimpleNamespace(site=site, clock=clock))
+    connection.send(request("DELETE /history?key=flags/x", "admin"))
+    group.until(connection.transport.value)
+    assert b"may still be shown" in connection.transport.value()
 
 
 @pytest.mark.medium
