@@ -11,8 +11,11 @@ from pathlib import Path
 from shlex import quote
 
 import pytest
+from twisted.python.failure import Failure
 
 from hraftd.cli.exit_codes import NOT_FOUND, NOT_RUN, USAGE
+from hraftd.cli.programs.prefix_mirrors import PrefixMirrors
+from hraftd.client import NotAllowed
 from tests.cli import Terminal
 from tests.cli.programs import posix_only
 from tests.cli.programs.world import world
@@ -107,6 +110,7 @@ def test_watch_reloads_after_each_change_of_the_file_and_retries(world):
         world.settle()
     world.end_program(0)
     assert len(world.programs) == 3
+    assert world.errors.count("exited with status 1; trying again soon") == 2
     world.type("set nginx/unused 1")
     world.type("delete --prefix nginx")
     world.settle(40)
@@ -304,6 +308,26 @@ def test_ctrl_c_is_the_normal_end_of_a_watch_at_any_moment(
     assert ("because of SIGTERM" in world.errors) == bool(status)
     assert "trying again" not in world.errors
     assert world.status() == status
+
+
+def test_ctrl_c_is_a_failure_without_watch(world):
+    world.type("set nginx/upstream/host a")
+    world.begin(RENDER)
+    world.send(signal.SIGINT)
+    world.end_program(1)
+    assert world.status() == 130
+
+
+def test_watch_fails_if_it_can_no_longer_follow_the_keys(world, monkeypatch):
+    callbacks = []
+    monkeypatch.setattr(
+        PrefixMirrors, "follow", lambda _, on_lost, **__: callbacks.append(on_lost)
+    )
+    world.begin(f"{RENDER} --watch")
+    callbacks[0](Failure(NotAllowed("access was revoked", 403)))
+    world.settle()
+    ran = world.shell.ended(world.running.pop())
+    assert (ran.status != 0, "access was revoked" in ran.err) == (True, True)
 
 
 def test_watch_says_why_it_cannot_render_and_does_not_retry(world):

@@ -220,7 +220,7 @@ def test_program_that_exits_before_it_is_first_ready_ends_the_command(world, for
     forced["ready"] = 1
     world.begin(ROLLING)
     world.end_program(7)
-    assert (world.status(), len(world.programs)) == (7, 1)
+    assert (world.errors, world.status(), len(world.programs)) == ("", 7, 1)
 
 
 @pytest.mark.parametrize("is_stopping", [True, False])
@@ -233,6 +233,7 @@ def test_signal_during_a_restart_starts_nothing_and_releases_the_lock(
         finish_stopping(world)
     world.send(signal.SIGTERM)
     world.end_program(143)
+    assert "old values" not in world.errors
     assert (world.status(), alive(world)) == (143, [])
     assert "app/lock" not in world.shell.run("list").out
 
@@ -438,6 +439,8 @@ def test_program_is_stopped_promptly_if_its_key_is_unset_or_out_of_reach(
     if problem == "outage":
         world.shell.group.cut("node0")
     world.send(signal.SIGTERM)
+    # The removal of the key gets three seconds.
+    assert bool(stopping(world)) == (problem == "check")
     world.settle()
     finish_stopping(world)
     world.shell.until(lambda: running.outcome.called)
