@@ -589,3 +589,22 @@ def test_erasure_survives_a_snapshot_without_any_kept_prefix():
 def test_history_in_a_later_format_is_refused():
     with pytest.raises(CodecError, match="unknown format"):
         Log().store.lasting.load(b"2", b"")
+
+
+def test_eviction_does_not_make_the_history_before_a_restore_complete():
+    log = Log("a/", shared=SharedTuning(lasting_bytes=2 * ONE))
+    log.set("a/0")
+    interrupted = log.set("a/1")
+    log.store.lasting.interrupt(interrupted)
+    log.set("a/2")
+    assert log.complete_after("a/") == interrupted
+
+
+def test_long_erasure_takes_steps_and_shows_nothing_until_the_last():
+    log = Log("a/", many_keys=2, step_keys=2)
+    log.apply(Set(pairs("a/", 10)))
+    erasure = encode_command(EraseHistory((Scope("a/"),), TIME))
+    seen = [
+        len(log.changes()) for _ in log.store.apply_in_steps(log.index + 1, erasure)
+    ]
+    assert (seen[:5], log.changes()) == ([10] * 5, [])

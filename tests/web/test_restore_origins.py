@@ -6,6 +6,7 @@ from base64 import b64encode
 import pytest
 
 from hraftd.client import Refused
+from hraftd.node.gateway.backups.origin import was_restored_from
 from hraftd.node.recovery import stopped_node
 from tests.tools.virtual_cluster import VirtualCluster
 
@@ -141,3 +142,16 @@ def test_long_line_of_descent_is_cut_off(new):
     assert cluster.request("POST /restore", with_origins(["+1"])).status == 400
     assert accepts(cluster, with_origins([f"{number:08x}" for number in range(100)]))
     assert len(cluster.nodes["a"].gateway.store.origins) == 8
+
+
+def test_only_a_separate_cluster_counts_as_the_source_of_a_restore(new):
+    source, copy = new(), new()
+    assert accepts(copy, backup_of(source))
+    # Now the source is among its own origins.
+    source.succeed("POST /restore?allow_other_cluster", backup_of(copy))
+    node = source.nodes["a"]
+    ours, theirs = node.server.cluster_id, copy.nodes["a"].server.cluster_id
+    found = [
+        was_restored_from(it, ours, node.gateway.store) for it in (theirs, ours, "x")
+    ]
+    assert found == [True, False, False]
