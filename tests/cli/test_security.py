@@ -192,6 +192,8 @@ def test_anonymous_user_gets_rights_but_no_password(directory: Path) -> None:
         (["--remove", "a"], "unknown user a"),
         (["--remove", "admin"], "admin.password"),
         (["--set-rights", "a", "read"], "unknown user a"),
+        (["--rotate", "a"], "unknown user a"),
+        (["--rotate", "anyone"], "anyone has no password"),
     ],
 )
 def test_invalid_user_command_leaves_the_users_file_unchanged(

@@ -15,8 +15,10 @@ from twisted.logger import capturedLogs, formatEvent
 
 from hraftd.security import certificates
 from hraftd.security.access import for_administrator, for_user
+from hraftd.security.adoption import MARKER
 from hraftd.security.credentials import POLL_SECONDS, Credentials, NodeSecurity
 from hraftd.security.directory import make_directory, read_directory
+from hraftd.security.edits import UserLines
 from hraftd.security.errors import SecurityError
 from hraftd.security.users import ANYONE
 from hraftd.storage.directory_lock import DirectoryLock
@@ -370,6 +372,9 @@ def test_node_warns_a_month_before_a_certificate_expires(
     monkeypatch.setattr(certificates.Certificate, "seconds_left", 5 * 86_400.0)
     (what,) = node.weaknesses
     assert "expires in 5 days" in what
+    monkeypatch.setattr(certificates.Certificate, "seconds_left", -5 * 86_400.0)
+    (what,) = node.weaknesses
+    assert "expires in 0 days" in what
 
 
 def test_node_warns_while_its_users_file_differs_from_the_adopted_text(
@@ -387,9 +392,65 @@ def test_node_warns_while_its_users_file_differs_from_the_adopted_text(
     assert "differs from the file that the cluster has taken" in warning
     assert warning.endswith("this node refuses app")
     assert warning in logged
+    with capturedLogs() as events:
+        node.follow_cluster((f"{text}# An unrelated change\n", text))
+    assert (events, node.suspended) == ([], {"app"})
     # The change is repeated in the cluster.
     node.follow_cluster((node.current.file.text, text))
-    assert list(node.weaknesses) == []
+    assert (list(node.weaknesses), node.suspended) == ([], set())
+
+
+@pytest.mark.parametrize(("count", "end"), [(5, "u3, u4"), (7, "u3, u4 and 2 more")])
+def test_warning_names_at_most_five_refused_users(
+    node: NodeSecurity, count: int, end: str
+) -> None:
+    users = UserLines("")
+    for number in range(count):
+        users.add_user(f"u{number}", ["read"])
+    node.follow_cluster((users.text, users.text))
+    (warning,) = node.weaknesses
+    assert warning.endswith(f"refuses u0, u1, u2, {end}")
+
+
+@pytest.mark.parametrize("text", [None, MARKER], ids=["deleted", "marker"])
+def test_file_without_users_takes_nobody_away_from_the_cluster(
+    directory: Path, text: str | None
+) -> None:
+    add_user(directory, "app", ["read"])
+    path = directory / "users"
+    adopted = path.read_text()
+    if text is None:
+        path.unlink()
+    else:
+        path.write_text(text)
+    node = NodeSecurity(directory, [], SynchronousReactor())
+    assert node.current.file.is_marker == (text is not None)
+    node.follow_cluster((adopted, adopted))
+    assert (list(node.weaknesses), node.suspended) == ([], set())
+
+
+def test_http_port_accepts_the_certificates_of_the_clusters_users(
+    node: NodeSecurity,
+) -> None:
+    adopted = node.current.file.text
+    der, _ = certificates.new_client_certificate("app")
+    users = UserLines(adopted)
+    users.add_user("app", ["read"])
+    users.add_certificate("app", der)
+    for text, accepted in (users.text, {der}), (adopted, set()):
+        node.follow_cluster((text, adopted))
+        assert node.current.certificates.of_users == accepted
+
+
+def test_removed_user_stays_removed_when_another_file_changes(directory: Path) -> None:
+    add_user(directory, "app", ["read"])
+    node = NodeSecurity(directory, [], SynchronousReactor())
+    node.startService()
+    remove_user(directory, "app")
+    poll(node)
+    (directory / "names").write_text("db2\n")
+    assert poll(node)
+    assert {user.name for user in node.current.users.by_digest.values()} == {"admin"}
 
 
 def test_unreadable_users_of_the_cluster_are_logged_and_leave_only_admin(

@@ -107,6 +107,32 @@ def test_ranges_and_leases_of_etcd_follow_the_judge(kinds):
                     assert found == expected, (rights, first, end)
 
 
+@pytest.mark.parametrize(
+    ("denied", "is_hidden"),
+    [("e", True), ("etcd/key/", True), ("etcd/key/a", True), ("etcd/other", False)],
+)
+def test_denying_any_etcd_key_hides_the_names_of_leased_keys(denied, is_hidden):
+    rights = ["read", "read:etcd/", f"deny:{denied}"]
+    user = Users.parse(f"{user_line('u', 'x', rights)}\n", ()).find(b"Bearer x")
+    assert user.may_read("etcd/leased/7/a") != is_hidden
+
+
+@pytest.mark.parametrize("prefix", ["é", "é".encode().decode("latin-1"), "日"])
+def test_etcd_prefix_matches_as_typed_or_as_stored(prefix):
+    rights = [f"write:{KEYS}{prefix}", f"deny:{KEYS}{prefix}/"]
+    user = Users.parse(f"{user_line('u', 'x', rights)}\n", ()).find(b"Bearer x")
+    key = ("日" if prefix == "日" else "é").encode()
+    assert user.may_write(name_of(key))
+    assert not user.may_read(name_of(key + b"/a"))
+
+
+def test_user_may_call_their_own_methods_and_those_of_their_roles():
+    line = user_line("u", "x", ["call:own", "role:dev"])
+    text = f"{with_role('', 'dev', ['call:shared'])}{line}\n"
+    user = Users.parse(text, ()).find(b"Bearer x")
+    assert [*filter(user.may_call, ("own", "shared", "other"))] == ["own", "shared"]
+
+
 def test_operator_has_all_rights_but_is_no_source_of_tokens():
     """The operator's digest is in backups, unlike that of ``admin.password``."""
     text = with_role("", "ops", ["admin"]) + user_line("ops1", "x", ["role:ops"]) + "\n"
@@ -135,6 +161,10 @@ DIGEST = "0" * 64
         (f"u {DIGEST} deny:", "invalid access right"),
         (f"u {DIGEST} admin:", "invalid access right"),
         (f"u {DIGEST} admin123", "not shown"),
+        (f"u {DIGEST} admin:hunter/2", "not shown"),
+        (f"u {DIGEST} list:prod/", "invalid access right 'list:prod/'"),
+        (f"u {DIGEST} read:%ff", "not valid UTF-8"),
+        (f"u {DIGEST} role:a%1bb", "not a valid role name"),
         (f"role:dev deny:a\nu {DIGEST} admin role:dev", "u cannot have both"),
         ("role:dev admin deny:a", "the role dev cannot have both"),
         ("role:dev read\nrole:dev write", "line 2 .* defined twice"),
@@ -196,6 +226,25 @@ def test_roles_are_added_replaced_and_removed_in_place():
     assert members_of(text, "a@b") == ["u"]
     with pytest.raises(SecurityError, match="in use by u;"):
         without_role(text, "a@b")
+    for password, name in enumerate("uvw"):
+        text += user_line(name, str(password), ["role:a@b"]) + "\n"
+    with pytest.raises(SecurityError, match="in use by u and 2 more;"):
+        without_role(text, "a@b")
+
+
+@pytest.mark.parametrize("name", ["a admin", "a\nrole:b"])
+def test_role_name_cannot_hold_rights_or_other_lines(name):
+    with pytest.raises(SecurityError, match="not a valid role name"):
+        with_role("", name, ["read"])
+    with pytest.raises(SecurityError, match="not a valid role name"):
+        without_role("", name)
+
+
+def test_role_cannot_get_rights_that_contradict_those_of_a_member():
+    text = f"role:dev read\nu {DIGEST} admin role:dev\n"
+    assert "role:dev write" in with_role(text, "dev", ["write"])
+    with pytest.raises(SecurityError, match="u cannot have both"):
+        with_role(text, "dev", ["deny:a"])
 
 
 @pytest.mark.parametrize("right", ["deny:a", "admin"])
