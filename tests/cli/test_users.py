@@ -4,15 +4,17 @@ import io
 import json
 import shutil
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
+from twisted.internet.task import Clock
 
 from hraftd.cli.arguments.parsing import read_options
 from hraftd.cli.commands import COMMANDS, load
 from hraftd.cli.exit_codes import DONE, FAILED, UNAVAILABLE, USAGE, CommandError
 from hraftd.cli.output import Screen
 from hraftd.cli.users import places
-from hraftd.client import NotAuthenticated, PreconditionFailed
+from hraftd.client import NotAuthenticated, OutcomeUnknown, PreconditionFailed
 from hraftd.client.blocking import Client
 from hraftd.common.environment import CLIENT_VARIABLES
 from hraftd.node.gateway.writes.version_gate import VersionGate
@@ -22,14 +24,14 @@ from tests.client.served import ServedNode
 from tests.tools.ports import free_port
 from tests.tools.users import add_user
 
-from . import Ran
+from . import Ran, Terminal
 
 pytestmark = pytest.mark.medium
 
 
-def run(line):
+def run(line, output=io.StringIO):
     name, *words = line.split()
-    screen = Screen(io.StringIO(), io.StringIO())
+    screen = Screen(output(), output())
     try:
         status = load(COMMANDS[name].main)(read_options(name, words), screen)
     except CommandError as stop:
@@ -72,6 +74,15 @@ def site(tmp_path, monkeypatch):
     site.node.end()
 
 
+@pytest.fixture
+def clock(monkeypatch):
+    """Give the commands a virtual clock for their own deadlines and pauses."""
+    clock = Clock()
+    time = SimpleNamespace(monotonic=clock.seconds, sleep=clock.advance)
+    monkeypatch.setattr(places, "time", time)
+    return clock
+
+
 def test_directory_form_changes_the_cluster_and_marks_the_file(site):
     before = site.file.read_text()
     assert "old" in succeed("user dir --list")
@@ -85,7 +96,8 @@ def test_directory_form_changes_the_cluster_and_marks_the_file(site):
     assert run("user dir --remove old") == Ran(DONE, "", "")
     assert not site.knows(site.old)
     assert "unknown user old" in run("user dir --remove old").err
-    succeed("user dir --cert app")
+    files = succeed("user dir --cert app").splitlines()
+    assert [line.split()[0] for line in files] == ["app.crt", "app.key"]
     assert "(certificate)" in succeed("user dir --list app")
 
 
@@ -114,6 +126,11 @@ def test_operator_manages_roles_and_passwords_with_their_own_credentials(
     succeed("user --cluster --remove-old dev1")
     assert (site.knows(first), site.knows(second)) == (False, True)
     assert succeed("role --list") == "dev  read:prod/ deny:prod/secrets/"
+    assert json.loads(succeed("role --list dev --json")) == {
+        "name": "dev",
+        "rights": ["read:prod/", "deny:prod/secrets/"],
+    }
+    assert succeed("role --list other") == ""
     assert "in use by dev1" in run("role --remove dev").err
     succeed("user --cluster --set-rights dev1 read")
     succeed("role --remove dev")
@@ -146,15 +163,26 @@ def test_unmarked_copy_is_marked_by_its_next_change(site):
 
 
 @pytest.mark.parametrize(
-    "line", ["user", "user --cluster", "user dir a --secure dir", "role dev", "role"]
+    "line",
+    [
+        "user",
+        "user --cluster",
+        "user dir a --secure dir",
+        "role dev",
+        "role",
+        "role --remove --secure dir",
+        "role --remove dev read --secure dir",
+        "role --list --secure missing",
+    ],
 )
 def test_incomplete_command_line_is_refused(site, line):
     assert run(line).status == USAGE
 
 
-def test_file_that_the_nodes_do_not_have_is_not_adopted(site):
+def test_file_that_the_nodes_do_not_have_is_not_adopted(site, clock):
     add_user(site.file.parent, "uncopied", [])
-    ran = run("user dir --remove old --timeout 200ms")
+    ran = run("user dir --remove old --timeout 60s")
+    assert 60 < clock.seconds() < 62
     assert (ran.status, "copy the right one" in ran.err) == (FAILED, True)
     assert "old " in site.file.read_text()
     succeed("user --cluster --secure dir new")
@@ -186,6 +214,101 @@ def test_cluster_with_an_older_member_keeps_its_files_and_refuses_roles(
     for line in ("user dir b deny:a", "user dir b admin", "role a read --secure dir"):
         assert "requires every member to run hraftd 3.0.0" in run(line).err
     assert len(succeed("user dir --list").splitlines()) == 2
+    # Without a node, nothing is known about the members' versions.
+    succeed(f"user dir b deny:a --endpoint 127.0.0.1:{free_port()}")
+    assert "not every member is known" in run("user dir --remove app").err
+
+
+def test_cluster_without_a_leader_keeps_its_files(site, monkeypatch):
+    status = Client.status
+    monkeypatch.setattr(
+        Client, "status", lambda *it, **named: status(*it, **named) | {"leader": None}
+    )
+    assert "since the cluster has no leader" in run("user dir app read").err
+    assert "app " in site.file.read_text()
+
+
+def test_endpoints_of_different_clusters_are_refused(site, monkeypatch):
+    other = f"127.0.0.1:{free_port()}"
+    status = Client.status
+
+    def status_of(client, address, **named):
+        found = status(client, site.node.address, **named)
+        return found | {"cluster": "another" if address == other else "one"}
+
+    monkeypatch.setattr(Client, "status", status_of)
+    ran = run(f"user dir app --endpoint {site.node.address},{other}")
+    assert (ran.status, "different clusters" in ran.err) == (FAILED, True)
+    assert "app" not in succeed("user dir --list")
+
+
+def test_one_endpoint_that_denies_access_does_not_prevent_a_change(site, monkeypatch):
+    other = f"127.0.0.1:{free_port()}"
+    status = Client.status
+
+    def status_of(client, address=None, **named):
+        if address == other:
+            raise NotAuthenticated("wrong password", 401, code="not_authenticated")
+        return status(client, address, **named)
+
+    monkeypatch.setattr(Client, "status", status_of)
+    assert run(f"user dir app --endpoint {other}").status == FAILED
+    assert site.knows(succeed(f"user dir app --endpoint {site.node.address},{other}"))
+
+
+def test_directory_with_only_the_users_can_be_edited(site):
+    site.file.with_name("admin.password").unlink()
+    assert "Only the file has changed" in run("user dir --remove old").err
+    assert "old " not in site.file.read_text()
+
+
+def test_directory_without_the_users_can_change_those_of_the_cluster(site):
+    site.file.unlink()
+    assert site.knows(succeed("user --cluster app --secure dir"))
+    assert not site.file.exists()
+    assert run("user dir --remove app") == Ran(DONE, "", "")
+
+
+def test_edit_that_changes_nothing_does_not_adopt_the_file(site):
+    before = site.file.read_text()
+    succeed("user dir --set-rights old read")
+    assert site.file.read_text() == before
+    with Client(site.node.address, secure="dir") as client:
+        assert client.status()["users_revision"] == 0
+
+
+def test_terminal_is_told_the_next_steps_of_a_rotation(site):
+    told = run("user dir --rotate old", Terminal).err
+    assert "The cluster keeps its users now" in told
+    assert "run: hraftd user dir --remove-old old" in told
+    assert run("user dir --rotate old").err == ""
+
+
+def test_second_password_is_pointed_out_except_in_json(site):
+    assert run("user dir app").err == ""
+    assert "has its own rights (none)" in run("user dir app read").err
+    assert run("user dir app read --json").err == ""
+
+
+def test_certificate_that_may_be_valid_keeps_its_files(site, monkeypatch):
+    def put(*_):
+        raise OutcomeUnknown("the response was lost")
+
+    monkeypatch.setattr(places._Cluster, "_put", put)
+    ran = run("user dir --cert old")
+    assert (ran.status != DONE, ran.out) == (True, "")
+    assert sorted(it.name for it in Path().glob("old.*")) == ["old.crt", "old.key"]
+
+
+def test_change_gives_up_if_the_users_keep_changing(site, monkeypatch, clock):
+    def put(*_):
+        assert clock.seconds() <= 60
+        clock.advance(25)
+        raise PreconditionFailed("the users have changed", None)
+
+    monkeypatch.setattr(places._Cluster, "_put", put)
+    ran = run("user dir app --timeout 60s")
+    assert (ran.status, ran.out, clock.seconds()) == (UNAVAILABLE, "", 75)
 
 
 @pytest.mark.parametrize("is_own", [True, False], ids=["lost response", "rival"])
