@@ -269,6 +269,14 @@ def test_directory_without_the_users_can_change_those_of_the_cluster(site):
     assert run("user dir --remove app") == Ran(DONE, "", "")
 
 
+def test_file_that_has_repeated_the_clusters_change_is_marked(site):
+    succeed("user dir --set-rights old write")
+    adopted = site.file.with_suffix(".old").read_text()
+    site.file.write_text(adopted.replace(" read\n", " write\n"))
+    assert run("user dir app").err == ""
+    assert site.file.read_text() == MARKER
+
+
 def test_edit_that_changes_nothing_does_not_adopt_the_file(site):
     before = site.file.read_text()
     succeed("user dir --set-rights old read")

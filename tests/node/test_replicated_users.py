@@ -349,6 +349,14 @@ def test_removed_operator_changes_no_member_through_a_lagging_node(cluster):
     assert cluster.nodes["a"].server.configuration.get("b") is not None
 
 
+def test_isolated_node_serves_an_operator(cluster):
+    operator = cluster.add("ops", "admin")
+    cluster.wait(0.2)
+    cluster.block(cluster.links("c"))
+    cluster.wait(5)
+    assert cluster.status_for(operator, "c", "GET /status") == 200
+
+
 @pytest.mark.parametrize("is_login", [False, True])
 def test_new_user_is_not_denied_by_a_lagging_node(cluster, is_login):
     def begin(who):
@@ -478,22 +486,38 @@ def test_rebuilt_cluster_gets_its_users_back(cluster, text):
     cluster.rebuild(text)
     if text == MARKER:
         assert cluster.status_for(new, "b", "GET /key") == 503
+        # Otherwise a browser would not offer the administrator to log in.
+        assert cluster.status_for(NOBODY, "b", "GET /key") == 401
         assert "restore a backup" in cluster.weaknesses("b")
+        assert cluster.content_for(cluster.admin, "b", "GET /users")["text"] == ""
+        assert cluster.status_for(new, "a", "GET /key") == 503
     assert "repeat any later removal" in cluster.restore(backup)
     for name in "abc":
         assert cluster.status_for(new, name, "GET /key") == 200
         assert cluster.status_for(cluster.ann, name, "GET /key") == 401
+    assert "restore a backup" not in cluster.weaknesses("b")
 
 
 def test_cluster_with_unrelated_users_does_not_take_a_backups(cluster):
-    cluster.add("new")
+    """Anonymous rights have no password, so they do not make two clusters related."""
+    cluster.add("anyone", "read:public/")
     backup = cluster.backup()
     staging = UserLines("")
+    staging.add_user("anyone", ["read:public/"])
     tester = with_password("tester", staging.add_user("tester", ["read"]))
     cluster.rebuild(staging.text)
     assert "has kept its own users" in cluster.restore(backup)
     assert cluster.status_for(tester, "b", "GET /key") == 200
     assert cluster.status_for(cluster.bob, "b", "GET /key") == 401
+
+
+def test_token_outlasts_the_adoption(cluster):
+    name, _, password = cluster.ann.user.partition(":")
+    login = etcd("auth/authenticate", name=name, password=password)[:2]
+    token = cluster.content_for(NOBODY, "a", *login)["token"]
+    cluster.add("new")
+    holder = Credentials({"Authorization": token})
+    assert cluster.status_for(holder, "a", "GET /key") == 200
 
 
 def test_backup_is_no_means_of_forging_a_token_despite_a_short_password(tmp_path):

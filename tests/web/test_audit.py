@@ -81,6 +81,16 @@ def test_change_of_the_users_names_its_author_and_each_user_and_role() -> None:
         ("ops", "done", {"user": "old", "role": None}),
         ("ops", "done", {"user": None, "role": "dev"}),
     ]
+    comment = replace("ops", f"2-{digest_of(second)}", f"{second}# A comment\n")
+    assert comment == [("ops", "done", None)]
+
+
+@pytest.mark.parametrize(
+    ("query", "expected"), [("key=a", (["a"], None)), ("prefix=a", (None, "a"))]
+)
+def test_erasure_names_its_key_or_its_prefix(query: str, expected: tuple) -> None:
+    found = Audited().ask(f"DELETE /history?{query}")
+    assert (found["keys"], found.get("prefix")) == expected
 
 
 def test_write_through_a_trusted_proxy_logs_the_client_address() -> None:
@@ -163,6 +173,10 @@ def test_denied_requests_are_logged_including_reads(secure: Audited) -> None:
         assert found["user"] == name
         assert found["keys"] == [line.partition("/key/")[2]]
     assert secure.ask("POST /key", "app", '{"no": "1"}')["keys"] == ["no"]
+    for part in {"set": "no", "value": "1"}, {"delete": "no"}:
+        body = json.dumps({"then": [{"get": "app/x"}, part]})
+        assert secure.ask("POST /txn", "app", body)["keys"] == ["no"]
+    assert secure.ask("POST /txn", "app", '{"then": [{"get": "no"}]}')["keys"] == ["no"]
     assert secure.send(request("GET /key/app/x", "app")) == []
 
 

@@ -45,6 +45,8 @@ def transaction(part, **fields):
         ("GET /key?prefix=prod/&at=1", "", False),
         ("GET /key", "", False),
         ("GET /watch?prefix=prod/", "", False),
+        ("GET /history?key=prod/secrets/db", "", False),
+        ("GET /history?key=prod/a&prefix=prod/", "", False),
         ("GET /backup", "", False),
         ("DELETE /key?prefix=prod/t", "", True),
         ("DELETE /key?prefix=prod/", "", False),
@@ -125,6 +127,12 @@ def test_partial_listing_shows_the_keys_that_can_be_read_one_by_one():
             query |= {"after": found[-1], "at": page["index"]}
         assert found == expected, rights
         assert not expected or ("left_out" in page) == (expected != under)
+
+
+@pytest.mark.parametrize(("count", "end"), [(20, "'19'"), (21, "'19' and 1 more")])
+def test_partial_listing_names_at_most_twenty_prefixes(count, end):
+    nodes = SecureNodes(dev="read " + " ".join(f"deny:{n:02}" for n in range(count)))
+    assert list_part(nodes, "prefix=").json["left_out"].endswith(end)
 
 
 def test_partial_listing_jumps_over_what_it_leaves_out(monkeypatch):

@@ -171,6 +171,22 @@ def test_users_count_as_new_without_the_marker(tmp_path, content):
     assert cluster.call("c", f"GET /key?at={secret}").code == 410
 
 
+@pytest.mark.parametrize(
+    ("changed", "code"), [({}, 200), ({"cluster": "other"}, 410), ({"format": 2}, 410)]
+)
+def test_only_this_clusters_marker_keeps_the_past_across_a_restart(
+    tmp_path, changed, code
+):
+    cluster = SecureCluster(directory=tmp_path)
+    cluster.write_file(users_with("read"))
+    index = cluster.put("k", "first")
+    cluster.put("k", "second")
+    marker = tmp_path / "c" / "hraftd.sqlite3-rights"
+    marker.write_text(json.dumps(json.loads(marker.read_text()) | changed))
+    cluster.restart("c")
+    assert cluster.call("c", f"GET /key?at={index}").code == code
+
+
 def test_new_password_keeps_the_past_but_a_namesake_does_not(tmp_path):
     cluster = SecureCluster(directory=tmp_path)
     old = users_with("read", password="old")
