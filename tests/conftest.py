@@ -83,8 +83,8 @@ _LONGEST = (
 )
 
 #: Seconds of processor time that a test may take in CI without being marked as slow. On
-#: a slow and busy machine, one that computes for two seconds can need nine.
-_MOST_SECONDS = 12.0
+#: a slow and busy machine, the longest medium tests need about twelve.
+_MOST_SECONDS = 20.0
 
 #: Seconds after which a slow test counts as hung. pyproject.toml has the others' limit.
 _SLOW_TIMEOUT = 900
