@@ -365,9 +365,10 @@ def run_story(directory: Path, seed: str) -> list[str]:
     return steps
 
 
-def test_operator_who_knows_nothing_loses_nothing(hosts: Hosts) -> None:
+@pytest.mark.parametrize("stories", [10, pytest.param(25, marks=pytest.mark.release)])
+def test_operator_who_knows_nothing_loses_nothing(hosts: Hosts, stories: int) -> None:
     steps = Counter()
-    for number in range(25):
+    for number in range(stories):
         # That directory is in memory, where syncing takes no time.
         steps.update(run_story(hosts.directory / str(number), f"{SEED} {number}"))
     assert len(steps) >= 3, steps

@@ -56,6 +56,7 @@ def write_long_log(node: NodeProcess) -> None:
     send_all(node, puts("large/", count=3000, keys=10, size=100_000), at_once=8)
 
 
+@pytest.mark.release
 def test_node_that_was_killed_with_a_long_log_starts_in_little_memory(
     processes: ProcessCluster,
 ) -> None:
