@@ -1,16 +1,23 @@
 """Streaming backups and restores, against scripted nodes."""
 
 from io import BytesIO
-from typing import Any
+from types import SimpleNamespace
+from typing import TYPE_CHECKING, Any
 
 import pytest
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.logger import globalLogPublisher
 
-from hraftd.client import OutcomeUnknown, Refused, Restored, Unavailable
+from hraftd.client import NotAllowed, OutcomeUnknown, Refused, Restored, Unavailable
 from tests.client import HEAD, LOST, SILENT, A, B, FakeResponse, World, busy, chunk
+from tests.client.scripts import FORBIDDEN
+
+if TYPE_CHECKING:
+    from pathlib import Path
 
 END = b"0\r\n\r\n"
+
+NO_ROOM = FakeResponse(503, {"error": "no room", "code": "unavailable"})
 
 
 def serving(what: Any) -> Any:
@@ -41,6 +48,47 @@ def test_backup_skips_a_removed_node(order: tuple[str, str], others_say: str) ->
     status = FakeResponse(200, {"role": "follower", "leaderless": others_say})
     world[B].otherwise = lambda one: status if one.target == "/status" else backup(one)
     assert world.result_of(world.client.backup(lambda piece: None)) == len(b"one")
+
+
+def test_denial_fails_a_backup_only_if_no_node_has_another_reason() -> None:
+    world = World(A, B)
+    world[A].otherwise, world[B].otherwise = serving(FORBIDDEN), serving(NO_ROOM)
+    with pytest.raises(Unavailable, match="no room"):
+        world.result_of(world.client.backup(len))
+    snapshot_busy = FakeResponse(503, {**NO_ROOM.content, "cause": "snapshot_busy"})
+    answers = [snapshot_busy, FORBIDDEN]
+    world[B].otherwise = serving(lambda _: answers.pop(0))
+    with pytest.raises(NotAllowed):
+        world.result_of(world.client.backup(len), 1)
+
+
+@pytest.mark.parametrize("cluster", ["ours", "other"])
+def test_backup_goes_on_only_to_nodes_of_the_same_cluster(cluster: str) -> None:
+    world = World(A, B)
+    status = FakeResponse(200, {"cluster": "ours"}, {"Hraftd-Cluster": "ours"})
+    world[A].otherwise = lambda one: status if one.target == "/status" else NO_ROOM
+    world[B].script.append(FakeResponse(200, {"cluster": cluster}))
+    world[B].otherwise = HEAD + chunk(b"one") + END
+    if cluster == "ours":
+        assert world.result_of(world.client.backup(len)) == len(b"one")
+    else:
+        with pytest.raises(Unavailable, match="no room"):
+            world.result_of(world.client.backup(len))
+
+
+def test_backup_file_is_synced_outside_the_reactors_thread(tmp_path: Path) -> None:
+    world, jobs, path = World(A), [], tmp_path / "backup"
+    pool = SimpleNamespace(callInThreadWithCallback=lambda *job: jobs.append(job))
+    world.clock.getThreadPool = lambda: pool
+    world.clock.callFromThread = lambda function, *arguments: function(*arguments)
+    world[A].otherwise = serving(HEAD + chunk(b"one") + END)
+    backup = world.client.backup(path)
+    world.until(lambda: bool(jobs), 1)
+    assert not path.exists()
+    [(report, work)] = jobs
+    report(True, work())
+    assert world.result_of(backup) == len(b"one")
+    assert path.read_bytes() == b"one"
 
 
 def test_backup_waits_for_a_slow_consumer() -> None:
@@ -121,6 +169,14 @@ def test_restore_is_streamed_to_a_reachable_node() -> None:
     assert world[A].asked[-1].target == "/restore?forward=true"
     assert world[A].asked[-1].body == body
     assert max(sizes) <= 65536
+
+
+@pytest.mark.parametrize("option", ["allow_other_cluster", "resume_ttls"])
+def test_option_of_a_restore_reaches_the_node(option: str) -> None:
+    world = World(A)
+    world[A].otherwise = serving(FakeResponse(200, {"index": 9, "keys": 2}))
+    world.result_of(world.client.restore(BytesIO(b"all").read, **{option: True}))
+    assert world[A].asked[-1].target == f"/restore?{option}=true&forward=true"
 
 
 @pytest.mark.parametrize(

@@ -3,7 +3,7 @@
 import pytest
 
 from hraftd.client import NotAllowed, NotAuthenticated, Refused, Unavailable
-from tests.client import HEAD, LOST, A, B, C, FakeResponse, World, chunk, done
+from tests.client import HEAD, LOST, A, B, C, FakeResponse, World, chunk, done, found
 from tests.client.scripts import FORBIDDEN, FORWARDED, follower_of
 
 UNKNOWN = FakeResponse(401, {"error": "wrong", "code": "not_authenticated"})
@@ -45,6 +45,31 @@ def test_denial_is_raised_at_once_but_only_if_most_addresses_agree(answers, erro
         world.result_of(world.client.get("k"), 3 if error is Unavailable else 0.1)
     assert raised.type is error
     assert len(world[A].asked) == 1
+
+
+def test_leader_that_has_denied_access_is_no_longer_asked_first():
+    world = World(A, B)
+    world[A].script.append(done(1))
+    world[A].otherwise, world[B].otherwise = UNKNOWN, found("k", "v", 1)
+    world.result_of(world.client.set("k", "v"))
+    for _ in range(3):
+        assert world.result_of(world.client.value("k")) == "v"
+    assert [it.method for it in world[A].asked] == ["PUT", "GET"]
+
+
+def test_impatient_client_reports_a_denial_if_no_other_node_is_running():
+    world = World(A, B, wait_for_nodes=False)
+    world[A].otherwise = UNKNOWN
+    del world.network.sites[B]
+    with pytest.raises(Unavailable, match=f"{A}: wrong"):
+        world.result_of(world.client.get("k"), 1)
+
+
+def test_denial_is_final_for_a_call_that_names_its_node():
+    world = World(A, B, C)
+    world[B].otherwise = FORBIDDEN
+    with pytest.raises(NotAllowed):
+        world.result_of(world.client.status(B))
 
 
 @pytest.mark.parametrize("is_allowed", [True, False])

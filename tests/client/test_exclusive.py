@@ -7,10 +7,10 @@ lock's key through another client at each of its steps.
 
 import asyncio
 import inspect
-from contextlib import asynccontextmanager, contextmanager, suppress
+from contextlib import asynccontextmanager, contextmanager, nullcontext, suppress
 from functools import lru_cache, partial, wraps
 from itertools import count, product
-from types import MethodType, coroutine
+from types import MethodType, SimpleNamespace, coroutine
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -18,6 +18,7 @@ from twisted.internet.defer import Deferred, inlineCallbacks, succeed
 from twisted.internet.task import deferLater
 
 from hraftd.client import LockLost, NotAcquired, aio, blocking
+from hraftd.client.exclusive import ExclusiveFunctions
 from tests.client.real_world import RealWorld
 from tests.tools.processes import until
 
@@ -356,6 +357,34 @@ def test_generator_is_not_resumed_after_the_lock_is_lost(
     with pytest.raises(LockLost):
         next(generator)
     assert steps == ["step"]
+
+
+@pytest.mark.parametrize("is_paused", [True, False])
+def test_generator_neither_runs_nor_yields_once_its_lock_is_lost(
+    is_paused: bool,
+) -> None:
+    steps: list[str] = []
+
+    def check() -> None:
+        if "loss" in steps:
+            raise LockLost("its key was removed")
+
+    lock = SimpleNamespace(check=check, _collect_garbage_if=lambda _: None)
+    client: Any = SimpleNamespace(lock=lambda *_, **__: nullcontext(lock))
+
+    @ExclusiveFunctions.exclusive(client, "job", 3)
+    def generate() -> Iterator[None]:
+        yield
+        steps.append("loss")
+        yield
+
+    generator = generate()
+    next(generator)
+    if is_paused:
+        steps.append("loss")
+    with pytest.raises(LockLost):
+        next(generator)
+    assert steps == ["loss"]
 
 
 def test_async_generator_is_cancelled_when_the_lock_is_lost() -> None:

@@ -60,6 +60,7 @@ DELIMITED = {
     "close in a list": OK + b"Connection: upgrade, close\r\n" + HELLO,
     "HTTP/1.0": b"HTTP/1.0 200 OK\r\n" + HELLO,
     "gzip": compressed(GZIP),
+    "gzip without a body": compressed(b""),
     "bare line feeds": b"HTTP/1.1 200 OK\nContent-Length: 5\n\nhello",
     "mixed line ends": OK + b"Content-Length: 5\n\r\nhello",
     "cookies": OK + b"Set-Cookie: a=1; path=/\r\nSet-Cookie: b=\xe9\r\n" + HELLO,
@@ -127,6 +128,22 @@ def test_surplus_bytes_prevent_connection_reuse(surplus: bytes) -> None:
     assert not response.keep_alive
 
 
+@pytest.mark.parametrize("surplus", [b"", b"x"])
+def test_surplus_is_noticed_where_the_parser_divides_its_input(surplus: bytes) -> None:
+    head = OK + b"Content-Length: %d\r\n\r\n"
+    size = MAX_HEAD_BYTES - len(head % MAX_HEAD_BYTES)
+    response = ResponseParser(size).feed(head % size + b"x" * size + surplus)
+    assert response is not None
+    assert response.keep_alive == (not surplus)
+
+
+@pytest.mark.parametrize("size", [0, 5])
+def test_announced_size_may_have_thousands_of_leading_zeros(size: int) -> None:
+    parser = ResponseParser(LIMIT)
+    parser.feed(OK + b"Content-Length: %05000d\r\n\r\n" % size)
+    assert parser.progress == (0, size)
+
+
 @pytest.mark.parametrize(
     ("data", "error", "text"),
     [
@@ -172,6 +189,7 @@ def test_a_malformed_response_is_refused(
 
 OVERSIZED = {
     "status line": b"HTTP/1.1 200 " + b"x" * MAX_HEAD_BYTES,
+    "one header": (OK + b"A: ").ljust(MAX_HEAD_BYTES, b"x"),
     "headers": OK + b"A: b\r\n" * MAX_HEAD_BYTES,
     "complete head": OK + b"A: b\r\n" * MAX_HEAD_BYTES + HELLO,
     "announced body": OK + b"Content-Length: 1001\r\n\r\n",

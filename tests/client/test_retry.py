@@ -7,14 +7,17 @@ import pytest
 from twisted.internet.defer import CancelledError
 
 from hraftd.client import (
+    Compacted,
     Deleted,
     HraftdError,
     OutcomeUnknown,
+    Page,
     PreconditionFailed,
     Refused,
     Unavailable,
     VersionedValue,
 )
+from hraftd.client.keys import OUTAGE_ADVICE
 from hraftd.client.messages.request import Request, RequestKind
 from hraftd.client.transport.connections import Connections, ResponseLost
 from tests.client import (
@@ -57,6 +60,7 @@ def remove(client: Client) -> Any:
 
 
 STATUS = Request(RequestKind.LOCAL, "GET", "/status")
+NO_LEADER = FakeResponse(503, {"error": "there is no leader", "code": "no_leader"})
 TOO_LARGE = FakeResponse(413, {"error": "too large"})
 CONDITION_FAILED = FakeResponse(412, {"error": "not met", "value": "w", "index": 8})
 
@@ -464,17 +468,75 @@ def test_invalid_arguments_are_refused_without_a_request() -> None:
     assert not world.asked
 
 
-def test_final_timeout_does_not_hide_the_earlier_failure_reason() -> None:
+@pytest.mark.parametrize(("answer", "timeout"), [(busy(), 0.8), (NO_LEADER, 1.0)])
+def test_final_timeout_does_not_hide_the_earlier_failure_reason(
+    answer: FakeResponse, timeout: float
+) -> None:
     """
-    An attempt that is cut short by the deadline does not replace the reason from the
-    node's earlier response.
+    An attempt that is cut short by the deadline, or held by a node that waits for a
+    leader, does not replace the reason from the node's earlier response.
     """
     world = World(A)
-    world[A].script.append(busy())
+    world[A].script.append(answer)
     world[A].otherwise = SILENT
     with pytest.raises(Unavailable, match="there is no leader"):
-        world.result_of(world.client.get("k", timeout=0.8))
+        world.result_of(world.client.get("k", timeout=timeout))
     assert len(world.asked) == 2
+
+
+@pytest.mark.parametrize(
+    ("answer", "level", "advises"),
+    [
+        (NO_LEADER, None, True),
+        (SILENT, None, True),
+        (SILENT, "local", False),
+        (LOST, None, False),
+        (
+            FakeResponse(503, NO_LEADER.content | {"cause": "users_need_leader"}),
+            None,
+            False,
+        ),
+    ],
+)
+def test_error_suggests_local_reads_only_if_they_might_work(
+    answer: Any, level: str | None, advises: bool
+) -> None:
+    world = World(A, timeout=0.3, level=level)
+    world[A].otherwise = answer
+    with pytest.raises(Unavailable) as raised:
+        world.result_of(read(world.client))
+    assert str(raised.value).endswith(OUTAGE_ADVICE) == advises
+
+
+@pytest.mark.parametrize(
+    ("answer", "kind"),
+    [
+        (FakeResponse(410, {"error": "forgotten"}), Compacted),
+        (FakeResponse(400, {"error": "unknown parameter"}), Refused),
+        (FakeResponse(410, b"from a proxy"), Refused),
+    ],
+)
+def test_listing_is_compacted_only_if_a_node_says_so(
+    answer: FakeResponse, kind: type[HraftdError]
+) -> None:
+    world = World(A)
+    world[A].otherwise = answer
+    with pytest.raises(kind) as raised:
+        world.result_of(world.client.list("k", at=Page(5, (), True)))
+    assert raised.type is kind
+
+
+def test_requests_of_one_call_share_its_timeout() -> None:
+    world = World(A)
+    world.pass_time(100, step=100)
+    status = FakeResponse(200, {"role": "leader"}).encode()
+    world[A].script.append(status[:-1])
+    snapshot = world.client.snapshot(timeout=1)
+    world.pass_time(0.5)
+    world[A].open[-1].say(status[-1:])
+    with pytest.raises(Unavailable):
+        world.result_of(snapshot, 0.6)
+    assert world.client._session.seconds_until(0) > 0, "a late request times out"
 
 
 @pytest.mark.filterwarnings("error")

@@ -10,13 +10,16 @@ from hraftd.client import Unavailable, blocking
 from hraftd.client.failover.cluster_pin import ANY, ClusterPin
 from hraftd.client.responses import Reply
 from hraftd.client.transport.connections import Connections
-from tests.client import SILENT, A, B, C, FakeNode, FakeResponse, World, busy
+from tests.client import SILENT, A, B, C, FakeNode, FakeResponse, World, busy, done
 
 VARIABLE = "HRAFTD_FOLLOW_REPLACEMENT"
 
 FORBIDDEN = FakeResponse(403, b"Forbidden")
 BAD_GATEWAY = FakeResponse(502, b"Bad Gateway")
 OVERLOADED = FakeResponse(503, {"error": "busy", "code": "overloaded"})
+WRONG_CLUSTER = FakeResponse(
+    409, {"error": "other", "code": "wrong_cluster", "cluster": "new"}
+)
 
 RESTORED = {"cluster": "new", "restored": True}
 
@@ -50,7 +53,7 @@ def successor(facts):
     def respond(request):
         if request.headers["hraftd-if-cluster"] == "new":
             return served_by("new")
-        return FakeResponse(409, {"error": "other", "code": "wrong_cluster", **facts})
+        return FakeResponse(409, WRONG_CLUSTER.content | facts)
 
     return FakeNode(B, otherwise=respond)
 
@@ -199,6 +202,68 @@ def test_of_two_clusters_that_serve_the_first_requests_only_one_is_believed():
     world[A].connections[0].say(served_by("second"))
     assert world.result_of(late) == "first"
     assert world[A].asked[-1].headers["hraftd-if-cluster"] == "first"
+
+
+def test_late_refusal_of_a_request_for_the_former_cluster_moves_nothing():
+    world = beside_a_successor(LeaderlessNode(served_by("other")))
+    node = world.network.sites[B]
+    facts = RESTORED | {"cluster": "staging"}
+    refusal = FakeResponse(409, WRONG_CLUSTER.content | facts).encode()
+    node.script.append(refusal[:-1])
+    late = world.client.value("k", timeout=30)
+    world.until(lambda: node.asked)
+    assert moves(world)
+    world.pass_time(2)
+    node.connections[0].say(refusal[-1:])
+    assert world.result_of(late) == "new"
+    world.pass_time(1)
+    assert moves(world)
+    assert "staging" not in {it.headers["hraftd-if-cluster"] for it in node.asked}
+
+
+def test_neither_an_error_nor_a_call_that_names_its_node_pins_a_cluster():
+    world = World(A, B)
+    world[A].script.append(served_by("other"))
+    world[A].otherwise = FakeResponse(503, busy().content, {"Hraftd-Cluster": "other"})
+    world[B].otherwise = served_by("ours")
+    world.result_of(world.client.status(A))
+    assert world.result_of(world.client.value("k")) == "ours"
+    assert world[B].asked[0].headers["hraftd-if-cluster"] == ANY
+
+
+def test_error_names_the_other_cluster_only_while_it_is_at_an_address(monkeypatch):
+    monkeypatch.setattr(World, "transport", "sockets")
+    world = World(A, timeout=1)
+    world[A].script.append(served_by("old"))
+    world[A].otherwise = WRONG_CLUSTER
+    world.result_of(world.client.value("k"))
+    with pytest.raises(Unavailable, match=f"{A}: .* belongs to cluster new") as raised:
+        world.result_of(world.client.value("k"))
+    assert raised.value.code == "wrong_cluster"
+    world.pass_time()
+    assert not world[A].open, "a new connection may reach the right cluster"
+    world[A].script.append(WRONG_CLUSTER)
+    world[A].otherwise = busy()
+    with pytest.raises(Unavailable, match=r"there is no leader$"):
+        world.result_of(world.client.value("k"))
+
+
+def test_leader_that_another_cluster_has_replaced_is_no_longer_asked_first():
+    world = World(A, B)
+    world[A].script.append(done(1))
+    world[A].otherwise, world[B].otherwise = WRONG_CLUSTER, served_by("old")
+    world.result_of(world.client.set("k", "v"))
+    for _ in range(3):
+        assert world.result_of(world.client.value("k")) == "old"
+    assert [it.method for it in world[A].asked] == ["PUT", "GET"]
+
+
+def test_client_that_removes_keys_at_exit_stays_with_the_same_cluster():
+    world = World(A)
+    world[A].otherwise = served_by("old")
+    world.result_of(world.client.value("k"))
+    world.result_of(world.client._clone(world.network.reactor).value("k"))
+    assert world[A].asked[-1].headers["hraftd-if-cluster"] == "old"
 
 
 def test_only_the_first_cluster_with_an_id_is_pinned():

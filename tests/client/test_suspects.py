@@ -1,10 +1,12 @@
 """A bad node or IP address costs the client one delay, not one for every call."""
 
+import gc
 from typing import TYPE_CHECKING, Any
 
 import pytest
 from twisted.internet.address import IPv4Address
 from twisted.internet.defer import gatherResults
+from twisted.logger import capturedLogs
 
 from hraftd.client import Absent, Client, Set, Unavailable
 from hraftd.client.failover.probes import RELAXED_INTERVAL
@@ -18,6 +20,7 @@ from tests.client import (
     B,
     C,
     FakeNode,
+    FakeResponse,
     World,
     busy,
     chunk,
@@ -73,6 +76,24 @@ def test_detour_ends_once_the_leader_is_reachable(detour: World, leader: str) ->
     detour.pass_time(RELAXED_INTERVAL + 0.1)
     write_at_once(detour)
     assert write_at_once(detour) == 6
+
+
+@pytest.mark.parametrize(("status", "is_back"), [(403, True), (500, False)])
+def test_detour_outlasts_a_probe_that_gets_a_server_error(
+    detour: World, status: int, is_back: bool
+) -> None:
+    detour[C].otherwise = done(6)
+    detour[C].open[-1].say(FakeResponse(status, b"from a proxy"))
+    detour.pass_time()
+    assert write_at_once(detour) == (6 if is_back else FORWARDED)
+
+
+@pytest.mark.medium
+def test_unanswered_probe_logs_no_error(detour: World) -> None:
+    with capturedLogs() as events:
+        detour.until(lambda: not detour[C].open)
+        gc.collect()
+    assert [event for event in events if "log_failure" in event] == []
 
 
 def test_detour_applies_only_to_writes(detour: World) -> None:

@@ -47,6 +47,38 @@ def test_traffic_displaces_neither_changes_nor_elections(session: Session) -> No
     assert thinned["begin"] == 0 < thinned["until"]
 
 
+def add_message(session: Session, at: int, **fields: str) -> list[int]:
+    """Add a message of a fortieth of the limit; return the ids that it displaces."""
+    message = {"kind": "message", "at": at, "what": "append", "words": "set", **fields}
+    next_id = max(one.get("id", -1) for one in decode(session.replay())) + 1
+    size = len(Session(0, next_id=next_id).add({**message, "padding": ""}))
+    padding = "x" * (TRAFFIC_BYTES // 40 - size)
+    *_, last = decode(session.add({**message, "padding": padding}))
+    return last.get("ids", [])
+
+
+def test_traffic_beyond_the_limit_loses_its_oldest_quarter(session: Session) -> None:
+    *within_limit, beyond = [add_message(session, at) for at in range(41)]
+    assert not any(within_limit)
+    assert beyond == list(range(11))
+
+
+def test_heartbeats_are_dropped_first_then_writes_and_elections_last(
+    session: Session,
+) -> None:
+    """For two seconds after a change, a write shows its effects, and is kept longer."""
+    vote, _, effect, write, heartbeat = range(5)
+    add_message(session, 0, what="vote")
+    session.add({"kind": "role", "at": 10_000, "node": "a"})
+    add_message(session, 11_999)
+    add_message(session, 12_000)
+    add_message(session, 12_001, words="")
+    session.add({"kind": "role", "at": 20_000, "node": "a"})
+    *_, dropped = [add_message(session, 20_000 + at) for at in range(37)]
+    assert dropped[:3] == [heartbeat, write, effect]
+    assert vote not in dropped
+
+
 def test_statuses_are_sampled_evenly_from_the_start(session: Session) -> None:
     for event in lesson(1, 300):
         session.add(event)
@@ -102,7 +134,8 @@ def test_endless_changes_move_the_beginning_but_keep_what_is_in_force(
     session.add({**wires, "at": 1, "others": ["b", "c"], "state": "cut"})
     session.add({**wires, "at": 2, "node": "b", "others": ["a"], "state": "slow"})
     for at in range(3, 1_000):
-        session.add({"kind": "role", "at": at, "node": "a", "term": at})
+        updates = session.add({"kind": "role", "at": at, "node": "a", "term": at})
+        assert at > limits.MAX_CHANGES or b"thinned" not in updates
     assert [one["state"] for one in kept(session, "wires")] == ["cut", "slow"]
     [thinned] = kept(session, "thinned")
     times = [one["at"] for one in kept(session, "role")]
