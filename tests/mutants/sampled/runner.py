@@ -86,12 +86,15 @@ def measure_coverage(mutations, paths, jobs, job):
 def _most_promising_first(mutation, durations):
     """Order tests to prefer quick ones, those of the same package, and variety."""
     source = PurePath(mutation.path)
+    # The larger packages of a node have test folders of their own.
+    is_in_node = source.parts[1] == "node" and len(source.parts) > 3
+    package = source.parts[2 if is_in_node else 1]
     taken, costs = Counter(), {}
     for test in sorted(durations, key=durations.get):
         file = PurePath(test.partition("::")[0])
         function = test.partition("[")[0]
         taken.update([file, function])
-        closeness = (source.parts[1] in file.parts) + (source.stem in file.stem)
+        closeness = (package in file.parts) + (source.stem in file.stem)
         costs[test] = durations[test] * taken[file] * taken[function] / 20**closeness
     return sorted(costs, key=costs.get)
 
