@@ -19,14 +19,24 @@ from twisted.logger import capturedLogs
 
 from hraftd.common.causes import Cause
 from hraftd.common.spelling import NATIVE
+from hraftd.node.diagnosis import OwnState, diagnose
 from hraftd.node.joining.leaderless import QUERY_SECONDS, LeaderlessDiagnosis
 from hraftd.node.status import ListedMember, NodeAddress, NodeStatus
 from hraftd.node.survey import NotJoined, Survey
-from hraftd.raft.configuration import Configuration
+from hraftd.raft.configuration import Configuration, Suffrage
 from hraftd.raft.messages import Position
 from hraftd.server.advice import advise
 from hraftd.server.monitoring.status import Leaderless
-from hraftd.server.problems import AwaitingSource
+from hraftd.server.problems import (
+    AwaitingSource,
+    CutOff,
+    Forked,
+    KeptApart,
+    NoElection,
+    NoMajority,
+    OldDirectory,
+    Problem,
+)
 from tests.server.replicas import FIRST
 from tests.tools.servers import member
 
@@ -34,6 +44,7 @@ BACKUP = FIRST.write(Random(0))
 #: A log that went on after the backup, and a copy of the backup that has led since.
 LATEST = replace(BACKUP.log, end=Position(2, 5), committed=Position(2, 5))
 FORKED = BACKUP.write(Random(1)).log
+OLD = replace(BACKUP.log, is_old=True)
 CLUSTER = LATEST.cluster_id
 
 #: Each of the other voters shows a different problem, so that they can be combined.
@@ -116,7 +127,7 @@ def server_with(problems: set[str]) -> SimpleNamespace:
 
 
 def run_diagnosis(
-    server: SimpleNamespace, statuses: dict[str, NodeStatus]
+    server: SimpleNamespace, statuses: dict[str, NodeStatus], **parts: object
 ) -> tuple[Leaderless, bool]:
     """Return a server's diagnosis, and whether it is logged at once."""
     by_address = {member(name).http: status for name, status in statuses.items()}
@@ -127,13 +138,15 @@ def run_diagnosis(
         return by_address[address]
 
     clock = Clock()
-    diagnosis = LeaderlessDiagnosis(
-        server, clock, lambda: None, None, "http", joiner=None, roster=None
-    )
+    # The grace period counts from the start, not from the clock's origin.
+    clock.advance(1000)
+    parts = {"joiner": None, "roster": None} | parts
+    diagnosis = LeaderlessDiagnosis(server, clock, lambda: None, None, "http", **parts)
     diagnosis.startService()
     clock.advance(QUERY_SECONDS)
     with patch.object(Survey, "status_of", ask), capturedLogs() as events:
         server.listeners.pop()()
+    assert not any("log_failure" in event for event in events)
     return server.leaderless, bool(events)
 
 
@@ -217,3 +230,150 @@ def test_former_member_keeps_its_diagnosis_until_it_finds_a_leader_again() -> No
     ):
         diagnosis, _ = run_diagnosis(server, responses({problem}))
         assert named_in(diagnosis) == [expected]
+
+
+@pytest.mark.parametrize("problem", ["removed", "cut off", "no majority"])
+def test_only_a_removed_node_joins_again(problem: str) -> None:
+    joins = []
+    joiner = SimpleNamespace(join_again=lambda: joins.append("join"))
+    run_diagnosis(server_with(set()), responses({problem}), joiner=joiner)
+    assert bool(joins) == (problem == "removed")
+
+
+def test_advice_for_a_move_mentions_root_only_if_etcd_may_have_users() -> None:
+    def advice(**parts: object) -> str:
+        return run_diagnosis(server_with(set()), responses({"moved"}), **parts)[
+            0
+        ].reason
+
+    assert advice(roster=SimpleNamespace(may_have_auth=lambda: False)) == advice()
+    assert advice(roster=SimpleNamespace(may_have_auth=lambda: True)) != advice()
+
+
+@pytest.mark.parametrize(("ours", "theirs"), [(CLUSTER, None), (None, CLUSTER)])
+def test_voter_is_apart_if_only_one_of_the_two_has_a_cluster_id(
+    ours: str | None, theirs: str | None
+) -> None:
+    server = server_with(set())
+    server.cluster_id = ours
+    diagnosis, _ = run_diagnosis(server, {"e": status_of("e", cluster=theirs)})
+    assert named_in(diagnosis) == ["apart"]
+
+
+def problem_of(
+    *others: NodeStatus, members: tuple = tuple(map(member, "abc")), **own: object
+) -> Problem:
+    """Return the problem of node a, if these nodes respond at their own addresses."""
+    state = OwnState(
+        id="a",
+        cluster_id=CLUSTER,
+        configuration=Configuration(members),
+        commit_index=5,
+        log=LATEST,
+        raft_address=member("a").raft,
+    )
+    return diagnose(evolve(state, **own), {it.me.id: it for it in others}, {})
+
+
+@pytest.mark.parametrize(
+    ("has_unstarted_voters", "http", "cluster", "is_late"),
+    [
+        (True, "", None, True),
+        (False, "", None, False),
+        (True, "b:11000", None, False),
+        (True, "", "another", False),
+    ],
+)
+def test_empty_voter_is_merely_late_only_if_it_has_never_run(
+    has_unstarted_voters: bool, http: str, cluster: str | None, is_late: bool
+) -> None:
+    problem = problem_of(
+        status_of("b", cluster=cluster),
+        members=(member("a"), evolve(member("b"), http=http), member("c")),
+        has_unstarted_voters=has_unstarted_voters,
+    )
+    assert problem == (NoElection() if is_late else KeptApart("b", None, False))
+
+
+def test_stranger_at_the_address_of_a_member_does_not_decide_on_a_removal() -> None:
+    stranger = status_of("stranger", leader=NodeAddress("stranger"), members=())
+    diagnosis, _ = run_diagnosis(server_with(set()), {"b": stranger})
+    assert named_in(diagnosis) == ["moved"]
+
+
+def test_nonvoter_is_blamed_neither_for_another_cluster_nor_for_old_data() -> None:
+    members = *map(member, "abc"), evolve(member("d"), suffrage=Suffrage.NONVOTER)
+    for status in status_of("d", cluster="another"), status_of("d", log=OLD):
+        assert problem_of(status, members=members) == NoMajority(3, ("b", "c"))
+
+
+@pytest.mark.parametrize(
+    ("cluster", "reason", "cause"),
+    [
+        (f"{CLUSTER}.2.5", "b waits for its data", "b waits for its data"),
+        (f"{CLUSTER}.2.5", "", None),
+        ("another", "b cannot reach its own peers", None),
+    ],
+)
+def test_voter_is_quoted_only_if_it_awaits_a_recovery(
+    cluster: str, reason: str, cause: str | None
+) -> None:
+    status = status_of("b", cluster=cluster, leaderless=reason)
+    assert problem_of(status) == KeptApart("b", cause, False)
+
+
+@pytest.mark.parametrize(
+    ("own_members", "listed_at"), [("abc", ""), ("bc", "elsewhere:12000")]
+)
+def test_address_is_not_blamed_unless_both_nodes_have_one_on_record(
+    own_members: str, listed_at: str
+) -> None:
+    listed = (ListedMember("a", listed_at),)
+    leader = status_of("b", leader=NodeAddress("b"), members=listed)
+    problem = problem_of(leader, members=tuple(map(member, own_members)))
+    assert problem == CutOff(me="a", leader="b", listed_at=None, moved=None)
+
+
+def test_fork_that_another_node_has_is_not_this_nodes_problem() -> None:
+    ahead = replace(LATEST, end=Position(2, 6), committed=Position(2, 6))
+    leader = status_of("b", leader=NodeAddress("b"), log=ahead)
+    assert isinstance(problem_of(leader, status_of("c", log=FORKED)), CutOff)
+
+
+def test_withdrawn_node_reports_the_fork_although_nobody_responds() -> None:
+    problem = problem_of(log=replace(LATEST, is_withdrawn=True))
+    assert isinstance(problem, Forked)
+    assert problem.lacking == ()
+
+
+def test_old_copy_learns_of_silent_members_from_the_newest_data() -> None:
+    problem = problem_of(status_of("b"), log=OLD)
+    assert problem.choices.silent == tuple("cdef")
+
+
+def test_another_voters_old_directory_does_not_explain_being_cut_off() -> None:
+    leader = status_of("b", leader=NodeAddress("b"))
+    assert isinstance(problem_of(leader, status_of("c", log=OLD)), CutOff)
+
+
+@pytest.mark.parametrize(
+    ("others", "leader", "needs_recovery", "are_all_restored"),
+    [
+        ((LATEST, LATEST), None, False, False),
+        ((LATEST, OLD), None, True, False),
+        ((OLD, OLD), None, True, True),
+        ((OLD, OLD), NodeAddress("b"), False, False),
+    ],
+)
+def test_old_directory_needs_a_recovery_only_if_the_others_cannot_elect_a_leader(
+    others: tuple,
+    leader: NodeAddress | None,
+    needs_recovery: bool,
+    are_all_restored: bool,
+) -> None:
+    logs = zip("bc", others, strict=True)
+    statuses = (status_of(name, log=log, leader=leader) for name, log in logs)
+    problem = problem_of(*statuses, log=OLD)
+    assert isinstance(problem, OldDirectory)
+    assert bool(problem.choices) == needs_recovery
+    assert bool(problem.all_restored) == are_all_restored

@@ -10,6 +10,8 @@ from twisted.internet.defer import Deferred, succeed
 from hraftd.node.etcd_startup import peer_addresses
 
 FORWARD = {"db1.test": ["192.0.2.1"], "app.test": ["192.0.2.9"]}
+# A wildcard record also answers for this name, which says nothing about a peer.
+FORWARD["*.pods.test"] = ["192.0.2.2"]
 REVERSE = {"192.0.2.1": "DB1.pods.test."}
 
 

@@ -583,6 +583,13 @@ class NotJoinedTests(Joining):
         self.network.settle(LONGEST_PAUSE)
         assert len(server.newcomers) > 1
 
+    def test_node_does_not_join_through_an_unsupported_release(self) -> None:
+        status = dict.fromkeys(("leader", "role", "term"))
+        status |= {"cluster": "c", "me": {"id": "x"}, "members": [], "version": "1.4.0"}
+        response = Fixed(200, json.dumps(status).encode())
+        self.network.sites[ME.http] = Site(response, timeout=None)
+        assert "runs hraftd 1.4.0; upgrade it to 2.0.0 first" in self.warned()
+
     def test_node_warns_if_its_join_target_is_not_in_a_cluster(self) -> None:
         self.member().server.cluster_id = None
         assert "not a member of any cluster" in self.warned()
