@@ -46,6 +46,14 @@ class EventTests(Watched):
             Event("delete", index + 2, {"key": "a", "value": None, "index": index + 2}),
         ]
 
+    def test_event_names_the_mark_of_an_ephemeral_key(self) -> None:
+        stream = self.watch()
+        self.ask("PUT", "/key/a?ttl=60", b"me", {"Hraftd-Ephemeral": "lock"})
+        self.put(a="data")
+        self.transact({"delete": "a"})
+        marks = [event.data.get("ephemeral", "none") for event in stream.events]
+        assert marks == ["lock", "none", "none"]
+
     def test_key_expiry_is_streamed_as_an_event(self) -> None:
         stream = self.watch("/watch?prefix=a")
         store = self.node.store
@@ -680,3 +688,35 @@ class ClusterTests(SynchronousTestCase):
         later = [self.put("a", str(number), leader) for number in range(3)]
         self.group.ticks(8)
         assert [event.id for event in again.events] == later
+
+
+class ErasureTests(Watched):
+    def erase(self) -> int:
+        index = self.ask("DELETE", "/history?prefix=a").json["index"]
+        self.settle()
+        return index
+
+    def test_watch_can_start_only_after_the_erasure_of_its_keys(self) -> None:
+        self.put(a="secret")
+        erased = self.erase()
+        refused = self.watch(f"/watch?prefix=a&after={erased - 1}")
+        assert (refused.code, refused.json["first"]) == (410, erased + 1)
+        assert self.watch(f"/watch?prefix=a&after={erased}").code == 200
+
+    def test_erasure_ends_only_the_watches_that_have_yet_to_send_its_keys(self) -> None:
+        current, slow = self.watch("/watch?prefix=a"), self.watch("/watch?prefix=a")
+        slow.pause()
+        self.put(a="secret")
+        erased = self.erase()
+        slow.resume()
+        self.settle()
+        assert slow.is_over
+        assert [(it.kind, it.data["first"]) for it in slow.events] == [
+            ("compacted", erased + 1)
+        ]
+        assert self.dropped()["compacted"] == 1
+        self.put(a="later")
+        self.erase()
+        self.settle(self.watchers.alive_seconds)
+        assert not current.is_over
+        assert [it[2] for it in current.changes] == ["secret", "later"]

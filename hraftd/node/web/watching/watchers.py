@@ -96,6 +96,8 @@ class Watchers:
         #: Whether this node could not meet ``Need.WATCH`` at the last poll.
         self.is_cut_off = False
         self._epoch = history.epoch
+        #: The latest erasure that :attr:`sent` reflects.
+        self._last_erasure = store.lasting.last_erasure
         #: Caches :attr:`applied` for the current time slice, once a watcher needs it.
         self._caught_up_to: int | None = None
         self.sent = SentCache(tuning.sent_bytes)
@@ -350,6 +352,10 @@ class Watchers:
         up to date.
         """
         self._caught_up_to = None
+        if self._last_erasure != self._store.lasting.last_erasure:
+            # A slow watcher must not get an erased value from another's message.
+            self._last_erasure = self._store.lasting.last_erasure
+            self.sent.clear()
         if self._epoch != self.history.epoch:
             self._epoch = self.history.epoch
             self.sent.clear()
