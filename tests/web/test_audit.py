@@ -152,6 +152,7 @@ def test_outcome_is_logged_as_unknown_if_the_client_disconnects(plain: Audited) 
     connection.lose()
     found = json.loads(plain.text.pop())
     assert (found["outcome"], found["status"]) == ("unknown", None)
+    assert found["keys"] == ["x"]
 
 
 def test_reads_are_not_logged(plain: Audited) -> None:

@@ -10,7 +10,7 @@ from twisted.internet.task import Clock
 
 from hraftd.node.kv.store import KeyValueStore
 from hraftd.node.logs.log_writer import MAX_LENGTH
-from hraftd.node.web.access.audit import AuditLog
+from hraftd.node.web.access.audit import KEYS_LENGTH, AuditLog
 from hraftd.raft.errors import NotLeader
 from tests.tools.sites import build_gateway, build_site
 from tests.web import LEADER, SLOW_HEADER, Browser, ScriptedServer
@@ -90,6 +90,14 @@ def test_large_write_takes_several_lines_with_one_index() -> None:
     assert max(len(json.dumps(line)) for line in lines) < MAX_LENGTH
 
 
+@pytest.mark.parametrize(("excess", "count"), [(0, 1), (1, 2)])
+def test_line_is_filled_up_to_its_limit(excess: int, count: int) -> None:
+    keys = [letter * 1000 for letter in "abcdef"]
+    room = KEYS_LENGTH - len(json.dumps([*keys, ""]).strip("[]"))
+    pairs = dict.fromkeys([*keys, "z" * (room + excess)], "")
+    assert len(post(Audited(), "/key", pairs)) == count
+
+
 def test_retry_repeats_the_first_line() -> None:
     node = Audited()
     post(node, "/key", {"a": "1"})
@@ -119,10 +127,15 @@ def test_all_ranges_that_deleted_keys_are_named() -> None:
 
 def test_range_that_is_too_long_for_a_line_gets_a_line_to_itself() -> None:
     node = Audited()
-    key, end = "\x01" * 1000, "\x02" * 1000
-    post(node, "/v3/kv/put", {"key": b64(key)})
-    [line] = post(node, "/v3/kv/deleterange", {"key": b64(key), "range_end": b64(end)})
-    assert line["ranges"] == [[f"etcd/key/{key}", f"etcd/key/{end}"]]
+    ranges = [(key * 1000, end * 1000) for key, end in ("\x01\x02", "\x03\x04")]
+    deletes = []
+    for key, end in ranges:
+        post(node, "/v3/kv/put", {"key": b64(key)})
+        deletes += [{"request_delete_range": {"key": b64(key), "range_end": b64(end)}}]
+    lines = post(node, "/v3/kv/txn", {"success": deletes})
+    assert [line["ranges"] for line in lines] == [
+        [[f"etcd/key/{key}", f"etcd/key/{end}"]] for key, end in ranges
+    ]
 
 
 def test_lease_renewal_is_omitted_and_a_revocation_names_its_keys() -> None:
@@ -168,6 +181,7 @@ WAITER = "lock/waiting/0123456789abcdef-1"
         ({"if": HELD, "then": [RENEW], "else": [{"get": "lock"}]}, []),
         ({"then": [{"expire": "lock", "ttl": 60}]}, []),
         ({"then": [{"set": WAITER, "value": "me", "ttl": 60}]}, []),
+        ({"if": HELD, "then": [RENEW, {"get": "a"}]}, []),
         ({"then": [RENEW]}, ["lock"]),
         ({"then": [{"set": WAITER, "value": "you", "ttl": 60}]}, [WAITER]),
         ({"if": HELD, "then": [RENEW | {"value": "you"}]}, ["lock"]),

@@ -240,6 +240,13 @@ def test_raw_value_must_be_utf8() -> None:
     assert refused.value.status == 400
 
 
+def test_raw_value_may_be_as_large_as_the_limit() -> None:
+    largest = "v" * LIMITS.max_value_bytes
+    assert raw_value(largest.encode(), "a", LIMITS) == largest
+    with pytest.raises(Refusal, match="the value of 'a' is larger"):
+        raw_value(f"{largest}v".encode(), "a", LIMITS)
+
+
 def test_body_with_too_many_pairs_is_refused() -> None:
     """Parsing it would block the reactor."""
     body = json.dumps({str(number): "" for number in range(4)}).encode()
@@ -302,6 +309,8 @@ def test_invalid_transfer_body_is_refused(body: bytes) -> None:
 def test_change_of_the_users_requires_a_version_and_a_text(size: int) -> None:
     fields = {"version": "1" * size, "text": "#" * size}
     assert users_change(json.dumps(fields).encode()) == (*fields.values(),)
+    with pytest.raises(Refusal, match="a change of the users"):
+        users_change(json.dumps(fields | {"other": ""}).encode())
     for missing, given_name in ("version", "text"), ("text", "version"):
         with pytest.raises(Refusal, match=f"missing required field '{missing}'"):
             users_change(json.dumps({given_name: fields[given_name]}).encode())

@@ -6,12 +6,15 @@ from types import SimpleNamespace
 
 import pytest
 from twisted.internet.defer import Deferred, succeed
+from twisted.internet.task import Clock
 
 from hraftd.client.transport.connections import Connections
 from hraftd.node.gateway.timeline import KEPT, Timeline
 from hraftd.node.web.watching.leader_report import LeaderReport
 from hraftd.raft.configuration import Server
 from tests.tools.site_cluster import SiteCluster
+from tests.web import OneNode
+from tests.web.secure import SECRET, SecureNodes
 from tests.web.streams import Stream
 
 
@@ -182,3 +185,36 @@ def test_slow_subscriber_skips_status_updates_but_gets_cluster_events(
     assert not page.is_over
     pass_time(cluster, 60.0)
     assert page.is_over
+
+
+def test_web_page_drops_the_leaders_report_once_there_is_no_leader(
+    cluster: SiteCluster,
+) -> None:
+    page = Stream(cluster.network.sites["b:11000"], "/events")
+    pass_time(cluster, 1.0)
+    assert last_of(page)["c"]["last"] is not None
+    cluster.group.cut("b")
+    pass_time(cluster, 4.0)
+    assert last_of(page)["c"]["last"] is None
+
+
+def test_web_page_is_told_whether_the_cluster_has_users() -> None:
+    def has_users(site: object, *headers: str) -> bool:
+        return told(Stream(site, "/events", *headers))[-1]["hasUsers"]
+
+    assert not has_users(OneNode(Clock()).site)
+    assert has_users(SecureNodes(insecure_too=True).nodes[0].site)
+
+
+def test_web_page_is_told_which_ranges_of_etcd_keys_its_user_may_read() -> None:
+    nodes = SecureNodes(
+        u="read:etcd/key/a read:etcd/key/x deny:etcd/key/xs", all="read"
+    )
+    page = Stream(nodes.nodes[0].site, "/events", f"Authorization: Bearer u{SECRET}")
+    ranges = told(page)[0]["etcd"]
+    keys = "a", "a1", "b", "x", "xr", "xs", "xs1", "xt", "y"
+    shown = [it for it in keys if any(first <= it < end for first, end in ranges)]
+    assert shown == ["a", "a1", "x", "xr", "xt"]
+    page = Stream(nodes.nodes[0].site, "/events", f"Authorization: Bearer all{SECRET}")
+    [(first, end)] = told(page)[0]["etcd"]
+    assert all(first <= it < end for it in keys)

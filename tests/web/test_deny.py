@@ -135,6 +135,11 @@ def test_partial_listing_names_at_most_twenty_prefixes(count, end):
     assert list_part(nodes, "prefix=").json["left_out"].endswith(end)
 
 
+def test_partial_listing_names_each_readable_prefix_that_is_not_within_another():
+    nodes = SecureNodes(dev="read:a/ read:a/x/ read:b/")
+    assert list_part(nodes, "prefix=").json["left_out"].endswith("outside 'a/', 'b/'")
+
+
 def test_partial_listing_jumps_over_what_it_leaves_out(monkeypatch):
     nodes = SecureNodes(dev="read:b/ deny:b/s/")
     hidden = [f"{start}{n}" for start in ("a/", "b/s/", "c/") for n in range(100)]

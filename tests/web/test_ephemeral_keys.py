@@ -4,6 +4,7 @@ import pytest
 
 from hraftd.common.releases import CURRENT, UNKNOWN
 from hraftd.node.gateway.writes.version_upgrade import VersionUpgrade
+from tests.tools.site_cluster import SiteCluster
 from tests.tools.virtual_cluster import cluster
 
 __all__ = ["cluster"]
@@ -41,3 +42,17 @@ def test_mark_is_refused_where_it_could_not_be_kept(cluster):
         ("PUT /key/etcd/upgrade-lock?forward", b"v", LOCK, 200),
     ):
         assert cluster.request(line, body, headers).status == status, line
+
+
+def test_reads_and_listings_name_the_mark():
+    cluster = SiteCluster()
+    for key, mark, code in ("a", "lock", 200), ("b", "presence", 200), ("c", "x", 400):
+        headers = {"Hraftd-Ephemeral": mark}
+        assert cluster.ask("a", "PUT", f"/key/{key}?ttl=60", b"v", headers).code == code
+    cluster.ask("a", "PUT", "/key/data", b"v")
+    marks = {"a": "lock", "b": "presence", "data": None}
+    listed = cluster.ask("b", "GET", "/key").json["keys"]
+    assert {it["key"]: it.get("ephemeral") for it in listed} == marks
+    for key, mark in marks.items():
+        headers = cluster.ask("b", "GET", f"/key/{key}").headers
+        assert headers.get("Hraftd-Ephemeral") == mark

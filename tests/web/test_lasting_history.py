@@ -1,5 +1,6 @@
 """The lasting history in whole nodes: who and when, how long it lasts, and erasures."""
 
+import json
 from types import SimpleNamespace
 
 import pytest
@@ -328,6 +329,23 @@ def test_only_one_of_two_simultaneous_undos_succeeds(cluster):
     assert "has just changed" in str(lost)
 
 
+def test_retry_withholds_only_the_values_that_are_erased_and_replaced():
+    nodes = SecureNodes()
+    old = dict.fromkeys(["x/replaced", "x/current", "other"], "old")
+    nodes.ask("POST /key", "admin", json.dumps(old))
+    gets = [{"get": key} for key in (*old, "x/new")]
+    body = json.dumps({"then": [*gets, {"delete": "x/none"}]})
+    reading = "POST /txn", "admin", body, "Idempotency-Key: once"
+    expected = nodes.ask(*reading).json
+    index = expected["results"][0]["index"]
+    new = dict.fromkeys(["x/replaced", "other", "x/new"], "new")
+    nodes.ask("POST /key", "admin", json.dumps(new))
+    assert nodes.ask("DELETE /history?prefix=x/", "admin").code == 200
+    del expected["results"][0]["value"]
+    assert nodes.ask(*reading).json == expected
+    assert nodes.ask(f"GET /key?prefix=x/&at={index}", "admin").code == 410
+
+
 def nodes_with_history():
     nodes = SecureNodes(
         dev="write:flags/ deny:flags/secret/", guest="read:flags/a/", other="write:x/"
@@ -354,6 +372,7 @@ def nodes_with_history():
         ("PUT /kept-prefixes?prefix=", "admin", 400),
         ("PUT /kept-prefixes?prefix=etcd/key/a/", "admin", 400),
         ("DELETE /history", "admin", 400),
+        pytest.param(f"DELETE /history?key={'k' * 1025}", "admin", 400, id="long key"),
         ("GET /history?prefix=y/", "admin", 409),
         ("GET /history?prefix=x/&since=soon", "admin", 400),
         ("GET /export?prefix=x/", "admin", 400),

@@ -9,6 +9,7 @@ import pytest
 import yaml
 from twisted.internet.task import Clock
 
+from hraftd import __version__
 from hraftd.node.kv.store import KeyValueStore
 from hraftd.node.web.monitoring.metrics import ROLES, histogram
 from hraftd.server.monitoring.stats import Durations
@@ -16,6 +17,7 @@ from tests.project.pages import literals, text_of
 from tests.tools.sites import build_gateway, build_site
 from tests.web import FakeReplicaChecks, ScriptedServer
 from tests.web.monitoring import families, our_families, served
+from tests.web.secure import SecureNodes
 
 ROOT = Path(__file__).parents[2]
 
@@ -48,6 +50,15 @@ def test_role_metric_has_one_series_per_role() -> None:
     assert sum(one.value for one in role.samples) == 1
 
 
+def test_member_metric_has_the_version_of_each_connected_member() -> None:
+    samples = families()["hraftd_member_info"].samples
+    assert {one.labels["member"]: one.labels["version"] for one in samples} == {
+        "node0": __version__,
+        "node1": "unknown",
+        "node2": "unknown",
+    }
+
+
 def test_unacknowledged_bytes_metric_is_reported_per_peer() -> None:
     unanswered = families()["hraftd_peer_unanswered_bytes"]
     assert {one.labels["peer"]: one.value for one in unanswered.samples} == {
@@ -68,6 +79,20 @@ def test_dispute_is_reported_for_the_store_or_the_application(
     metrics = build_site(gateway, server, Clock()).metrics
     lines = metrics.exposition("")[1].decode().splitlines()
     assert f"hraftd_replicas_disputed {float(store or bool(application))}" in lines
+
+
+@pytest.mark.parametrize("load_error", [[], ["cannot read users"]])
+@pytest.mark.parametrize("is_file_outdated", [False, True])
+def test_security_is_outdated_if_its_files_are_unreadable_or_differ(
+    load_error: list[str], is_file_outdated: bool
+) -> None:
+    nodes = SecureNodes()
+    nodes.directory.load_error = load_error
+    nodes.directory.is_file_outdated = is_file_outdated
+    lines = nodes.nodes[0].site.metrics.exposition("")[1].decode().splitlines()
+    expected = float(bool(load_error) or is_file_outdated)
+    assert f"hraftd_security_outdated {expected}" in lines
+    assert "hraftd_insecure_requests_total 0.0" in lines
 
 
 def test_histogram_bounds_are_ascending_and_end_with_infinity() -> None:

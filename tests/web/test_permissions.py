@@ -76,6 +76,7 @@ ALLOWED = [
     ("PUT /key/config/x", "1", "writer"),
     ("DELETE /key/app/none", "", "app writer"),
     ("DELETE /key/other/none", "", "writer"),
+    ("DELETE /key/etcd/lease/7", "", "writer"),
     ("DELETE /key?prefix=app/none", "", "app writer"),
     ("DELETE /key?prefix=none", "", "writer"),
     ("PATCH /key/app/x?ttl=none", "", "app writer"),

@@ -3,85 +3,24 @@
 import json
 from itertools import count
 from random import Random
-from unittest.mock import patch
+from types import SimpleNamespace
 
 import pytest
-from attrs import define, field
+from twisted.internet.task import Clock
 
-from hraftd.node.gateway.forwarding import OnFollower
+from hraftd.node.kv.codec import encode_command
 from hraftd.node.kv.commands import SetUsers
+from hraftd.node.kv.store import KeyValueStore
 from hraftd.node.kv.users import StoredUsers
 from hraftd.node.web.access import rights_history
-from hraftd.security.credentials import NodeSecurity
-from hraftd.security.directory import make_directory
-from hraftd.security.users import basic_authorization, user_line
-from hraftd.server.raft_server import RaftServer
+from hraftd.raft.configuration import Configuration
+from hraftd.raft.errors import NotLeader
+from hraftd.security.adoption import MARKER
 from tests.etcd_api import b64, kv
-from tests.tools.servers import member
-from tests.tools.site_cluster import SiteCluster
 from tests.tools.sites import build_gateway, build_site
-from tests.web.secure import SECRET, SecureNodes, request
-
-
-@define(eq=False, kw_only=True)
-class SecureCluster(SiteCluster):
-    """Its nodes share a security directory, and have the user ``u`` at most."""
-
-    directory: object
-    securities: dict = field(factory=dict)
-    gateways: dict = field(factory=dict)
-
-    def serve(self, name):
-        secure = self.directory / "secure"
-        if not secure.exists():
-            make_directory(secure)
-            (secure / "admin.password").write_text(f"admin{SECRET}\n")
-        (self.directory / name).mkdir(exist_ok=True)
-        server, clock = self.group.servers[name], self.group.clock
-        self.securities[name] = NodeSecurity(secure, [], clock)
-        self.gateways[name] = build_gateway(server, self.group.stores[name], clock)
-        self.network.sites[member(name).http] = build_site(
-            self.gateways[name],
-            server,
-            clock,
-            security=self.securities[name],
-            data_dir=self.directory / name,
-        )
-
-    def restart(self, name):
-        # As in a node, the site exists before the server applies its log.
-        with patch.object(RaftServer, "startService"):
-            server = self.group.start(name)
-        self.serve(name)
-        server.startService()
-        self.elect()
-        self.catch_up()
-
-    def call(self, name, line, user="u", body=None):
-        header = basic_authorization(f"{user}:{user}{SECRET}").decode()
-        return self.ask(name, *line.split(), body, {"Authorization": header})
-
-    def put(self, key, value):
-        answer = self.call("a", f"PUT /key/{key}?forward", "admin", value.encode())
-        return answer.json["index"]
-
-    def write_file(self, text, readers="abc"):
-        (self.directory / "secure" / "users").write_text(f"# users\n{text}")
-        for security in map(self.securities.get, readers * 2):
-            security._apply(security._read())
-        self.group.ticks(8)
-
-    def set_users(self, text):
-        file = (self.directory / "secure" / "users").read_text()
-        revision = self.group.stores["a"].users_revision + 1
-        command = SetUsers(StoredUsers(revision, text, "admin", file))
-        writing = self.gateways["a"].write(command, OnFollower.FORWARD)
-        self.group.until(lambda: writing.called)
-        self.catch_up()
-
-
-def users_with(*rights, password=f"u{SECRET}"):
-    return f"{user_line('u', password, rights)}\n" if rights else ""
+from tests.web import LEADER, ScriptedServer
+from tests.web.secure import Directory, SecureNodes, request
+from tests.web.secure_cluster import SecureCluster, users_with
 
 
 @pytest.mark.parametrize("adopts_at", [0, 20, 99])
@@ -199,6 +138,92 @@ def test_new_password_keeps_the_past_but_a_namesake_does_not(tmp_path):
         assert cluster.call("b", f"GET /key?at={index}").code == code
 
 
+def test_rights_of_a_removed_password_do_not_bridge_a_gap(tmp_path):
+    cluster = SecureCluster(directory=tmp_path)
+    cluster.set_users(users_with("read", password="old") + users_with("read:y"))
+    cluster.set_users(users_with("read:y"))
+    secret = cluster.put("k", "secret")
+    cluster.put("k", "public")
+    cluster.set_users(users_with("read"))
+    assert cluster.call("b", f"GET /key?at={secret}").code == 410
+
+
+def test_right_from_a_file_dates_from_the_adoption_on_a_node_that_lags(tmp_path):
+    cluster = SecureCluster(directory=tmp_path)
+    cluster.group.cut("c")
+    cluster.write_file(users_with("read"))
+    cluster.set_users(users_with("read"), waits=False)
+    index = cluster.put("k", "first")
+    cluster.put("k", "second")
+    cluster.group.heal()
+    cluster.elect()
+    cluster.catch_up()
+    assert cluster.call("c", f"GET /key?at={index}").code == 200
+
+
+def test_users_from_a_snapshot_see_all_that_the_node_knows(tmp_path):
+    cluster = SecureCluster(directory=tmp_path)
+    cluster.set_users(users_with("read"))
+    (tmp_path / "secure" / "users").write_text(MARKER)
+    cluster.take_snapshot("c")
+    cluster.restart("c")
+    index = cluster.put("k", "first")
+    cluster.put("k", "second")
+    assert cluster.call("c", f"GET /key?at={index}").code == 200
+
+
+def test_new_user_may_name_an_earlier_index_if_the_keys_are_unchanged(tmp_path):
+    """That holds even on a node that has started from a snapshot."""
+    cluster = SecureCluster(directory=tmp_path)
+    cluster.set_users("")
+    cluster.take_snapshot("c")
+    cluster.restart("c")
+    index = cluster.put("k", "v")
+    cluster.set_users(users_with("read"))
+    assert cluster.call("c", f"GET /key?at={index}").code == 200
+
+
+def test_marker_is_written_once_and_says_nothing_of_the_administrator(tmp_path):
+    cluster = SecureCluster(directory=tmp_path)
+    cluster.write_file(users_with("read"))
+    marker = tmp_path / "c" / "hraftd.sqlite3-rights"
+    assert {"u", "admin"} & set(json.loads(marker.read_text())["readers"]) == {"u"}
+    marker.unlink()
+    cluster.restart("a")
+    assert not marker.exists()
+
+
+def test_reload_that_leaves_the_users_alone_keeps_the_past():
+    nodes = SecureNodes(u="read")
+    index = nodes.ask("PUT /key/k", "admin", "v").json["index"]
+    nodes.directory.use(nodes.directory.current.users)
+    assert nodes.ask(f"GET /key?at={index}", "u").code == 200
+
+
+@pytest.mark.parametrize("end", ["joined", "stopped", "leaderless"])
+def test_node_polls_rapidly_only_while_a_leader_is_adding_it(end):
+    clock = Clock()
+    server = ScriptedServer(configuration=Configuration(), outcome=NotLeader(None))
+    members = ScriptedServer().configuration
+    server.running, server.consensus = True, SimpleNamespace(leader_id=LEADER.id)
+    gateway = build_gateway(server, KeyValueStore(), clock)
+    build_site(gateway, server, clock, security=Directory(u="read"))
+
+    def is_polling():
+        clock.advance(1)
+        return any(it.getTime() < clock.seconds() + 0.01 for it in clock.calls)
+
+    assert is_polling()
+    match end:
+        case "joined":
+            server.configuration = members
+        case "stopped":
+            server.running = False
+        case "leaderless":
+            server.consensus.leader_id = None
+    assert not is_polling()
+
+
 def test_only_the_latest_changes_are_kept(monkeypatch):
     monkeypatch.setattr(rights_history, "_KEPT", 3)
     nodes = SecureNodes(u="read:k")
@@ -310,3 +335,14 @@ def test_watch_ends_even_if_its_right_returns_at_once(line, body, between, ends)
     nodes.directory.change(u="read")
     connection.node.clock.pump([0.025] * 5)
     assert connection.transport.disconnecting == ends
+
+
+def test_watch_ends_if_the_clusters_users_lose_and_regain_a_right_in_one_turn():
+    nodes = SecureNodes(u="read")
+    connection, _ = nodes.connect()
+    assert connection.send(request("GET /watch", "u")).startswith(b"HTTP/1.1 200")
+    for revision, text in enumerate([users_with("read:y"), users_with("read")], 1):
+        command = SetUsers(StoredUsers(revision, text, "admin"))
+        connection.node.server.propose(encode_command(command))
+    connection.node.clock.pump([0.025] * 5)
+    assert connection.transport.disconnecting

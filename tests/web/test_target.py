@@ -11,6 +11,7 @@ from hraftd.node.web.parsing.target import (
     ELSEWHERE,
     FRESH,
     Page,
+    check_key,
     consistency,
     id_in_path,
     key_in_path,
@@ -269,3 +270,18 @@ def test_invalid_ttl_is_refused(text: str) -> None:
         milliseconds(text)
     assert refused.value.status == 400
     assert len(refused.value.message) < 300
+
+
+@pytest.mark.parametrize(("limit", "left"), [(20, 11), (5, 0)])
+def test_limit_of_an_etcd_key_is_stated_without_its_prefix(
+    limit: int, left: int
+) -> None:
+    with pytest.raises(Refusal, match=f"^the etcd key is longer than {left} bytes$"):
+        check_key("etcd/key/" + "k" * 12, Limits(max_key_bytes=limit))
+
+
+@pytest.mark.parametrize(("given", "cluster"), [("abc", "abc"), ("", None)])
+def test_empty_cluster_parameter_counts_as_absent(
+    given: str, cluster: str | None
+) -> None:
+    assert page({"at": "1", "cluster": given}).cluster == cluster

@@ -123,7 +123,9 @@ class Client:
             self.connection.channel.dataReceived(sent)
             clock.advance(0)
             soon = 2 * STEP_DELAY_SECONDS
-            while any(it.getTime() < clock.seconds() + soon for it in clock.calls):
+            while any(
+                it.getTime() < clock.seconds() + soon for it in clock.getDelayedCalls()
+            ):
                 clock.advance(STEP_DELAY_SECONDS)
             received = transport.value()
             transport.clear()
