@@ -210,8 +210,9 @@ def test_restoring_an_invalid_backup_fails_and_keeps_all_keys(
         (lambda data: b"\xef\xbb\xbf" + data, "is not a hraftd backup"),
         (lambda data: data.decode("cp437").encode("utf-16"), "is not a hraftd backup"),
         (lambda data: b'{"a": "b", "c": "d"}', "is not a hraftd backup"),
+        (lambda data: b"a=b\r\n" * 9, "is not a hraftd backup"),
     ],
-    ids=["empty", "gzip", "crlf", "bom", "utf16", "json"],
+    ids=["empty", "gzip", "crlf", "bom", "utf16", "json", "text"],
 )
 def test_corrupt_backup_is_reported_before_the_confirmation_prompt(
     tmp_path: Path,

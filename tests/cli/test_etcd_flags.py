@@ -178,6 +178,13 @@ def test_authority_that_clients_share_with_peers_causes_a_warning(more, warns):
     assert ("share an authority" in warnings_for(line)[1]) == warns
 
 
+@pytest.mark.parametrize("line", [f"{TLS} --trusted-ca-file ca", PEER_TLS])
+def test_addresses_are_verified_only_for_peers_that_have_an_authority(line):
+    settings, warning = warnings_for(line)
+    files = settings.etcd.client_files or settings.etcd.peer_files
+    assert (files.verifies_addresses, warning) == (False, "")
+
+
 def test_flags_with_a_boolean_default_take_no_separate_value() -> None:
     for name, default in DEFAULTS.items():
         if default:
@@ -231,8 +238,10 @@ def test_http_and_https_need_different_ports() -> None:
 def test_auto_tls_does_not_replace_half_of_a_given_pair(flag: str) -> None:
     line = "--auto-tls --listen-client-urls=https://a:2"
     assert "ignored" not in warnings_for(line)[1]
-    with pytest.raises(FlagError, match="needs --cert-file and --key-file"):
+    assert warnings_for(TLS)[1] == ""
+    with capturedLogs() as events, pytest.raises(FlagError, match="and --key-file"):
         settings_for(f"{line} {flag}")
+    assert "--auto-tls is ignored" in "".join(map(formatEvent, events))
 
 
 @pytest.mark.parametrize(
@@ -427,6 +436,8 @@ def test_limit_on_operations_admits_three_full_lists_and_is_never_lowered() -> N
     assert settings_for("--max-txn-ops 20000").limits.max_operations == 3 * 20000
     limits = settings_for("--max-txn-ops 128").limits
     assert limits == evolve(settings_for().limits, max_etcd_list=128)
+    for line in ("", "--max-txn-ops=-1"):
+        assert settings_for(line).limits.max_etcd_list == float("inf")
 
 
 def test_whole_requests_are_limited_only_if_the_flag_is_given() -> None:
@@ -516,6 +527,10 @@ def test_configuration_file_may_override_a_setting_but_not_drop_it() -> None:
     with pytest.raises(FlagError, match="overrides --data-dir; set it in the file"):
         settings_for("--config-file f", ETCD_DATA_DIR="d")
     assert settings_for("--config-file f", ETCD_NAME="b").me.id == "a"
+    assert settings_for("--config-file f --max-wals 3").me.id == "a"
+    Path("f").write_text("tls-min-version: TLS1.2")
+    with pytest.raises(FlagError, match="overrides --tls-min-version"):
+        settings_for("--config-file f --tls-min-version TLS1.3")
 
 
 @pytest.mark.parametrize("flag", ["--auto-tls", "--peer-auto-tls"])

@@ -1,15 +1,20 @@
 """``history`` under a kept prefix, ``undo`` and ``export --at``."""
 
+import errno
 import json
 import re
 from argparse import Namespace
 
 import pytest
-from twisted.internet.defer import succeed
+from twisted.internet.defer import Deferred, succeed
+from twisted.web.client import Agent
 
 from hraftd import Refused
-from hraftd.cli.dispatch import describe_error
-from hraftd.cli.exit_codes import CONDITION_FAILED, DONE, FAILED, USAGE
+from hraftd.cli import process
+from hraftd.cli.dispatch import describe_error, perform
+from hraftd.cli.exit_codes import CONDITION_FAILED, DONE, FAILED, UNKNOWN, USAGE
+from hraftd.cli.output import OutputError
+from hraftd.client.transport.agents import new_pool
 from hraftd.node.web.routes import history as routes
 from hraftd.node.web.routes.history import HistoryAPI
 from tests.cli import Shell, Terminal
@@ -139,6 +144,7 @@ def test_undo_and_export_bring_back_the_state_before_a_write(shell, tmp_path, li
     assert exported(shell, f"--at {index - 1}") == before != after
     preview = shell.run(f"undo {index} --dry-run")
     assert ("flags/a" in preview.out, exported(shell)) == (True, after)
+    assert re.search(r"^dry run: \d keys? would be reverted$", preview.out, re.M)
     undone = write(shell, f"undo {index}")
     assert exported(shell) == before
     assert exported(shell, f"--at {index}") == after
@@ -246,3 +252,29 @@ def test_advice_never_names_a_prefix_that_overlaps_the_keys_of_etcd(
     shell, prefix, advised
 ):
     assert f"hraftd history {advised} --keep" in shell.run(f"history {prefix}").err
+
+
+@pytest.mark.parametrize(("option", "status"), [("--keep", UNKNOWN), ("", FAILED)])
+def test_lost_output_leaves_the_outcome_unknown_only_after_a_change(
+    shell, monkeypatch, option, status
+):
+    def run_on_a_full_disk(name, options, screen):
+        clock = shell.group.clock
+        agent = Agent.usingEndpointFactory(clock, shell.network, new_pool(clock))
+        done = Deferred.fromCoroutine(perform(name, options, screen, clock, agent))
+        shell.until(lambda: done.called)
+        raise OutputError(errno.ENOSPC, "No space left on device")
+
+    monkeypatch.setattr(process, "_run_on_reactor", run_on_a_full_disk)
+    monkeypatch.setattr(process, "discard_buffered_output", lambda: None)
+    assert process.run_command("history", ["more/", *option.split()]) == status
+
+
+def test_advice_is_only_for_keys_that_have_no_lasting_history(shell):
+    shell.run("set flags/a 1")
+    assert "only in memory" not in shell.run("history flags/ --recent").err
+    assert shell.run("history flags/ --recent --since 1d").err.endswith("--recent")
+    for line in ("set db/ 1", "set app/a 1"):
+        shell.run(line)
+    for typed in ("db/", "app"):
+        assert shell.run(f"history {typed}").err.endswith("/ --keep\n")

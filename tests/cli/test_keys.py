@@ -4,6 +4,7 @@ import io
 import json
 import shlex
 from time import process_time
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -17,6 +18,7 @@ from hraftd.cli.exit_codes import (
     CommandError,
 )
 from hraftd.cli.output import Screen
+from hraftd.client import Client, Item, Page
 
 from . import Ran, Shell, Terminal
 
@@ -440,3 +442,10 @@ def test_empty_standard_input_is_stored_only_on_request(shell, monkeypatch):
     assert run("set a -") == (FAILED, "\n")
     assert run("set a - --allow-empty") == (0, "")
     assert run("set a ''", b"unread") == (0, "")
+
+
+def test_list_reports_what_any_of_its_pages_has_left_out(shell, monkeypatch):
+    first = Page(1, (Item("a", "1", 1),), more=True, left_out="some keys")
+    read = AsyncMock(side_effect=[first, Page(1, (), more=False)])
+    monkeypatch.setattr(Client, "_partial_reader", lambda *_: Mock(read=read))
+    assert shell.run("list --keys") == Ran(0, "a\n", "left out some keys\n")

@@ -49,6 +49,15 @@ class _Stale(Resource):
         return json.dumps(self._status).encode()
 
 
+def status_of(shell: Shell, number: int) -> dict[str, Any]:
+    return json.loads(shell.run("status --json").out)["members"][number]["status"]
+
+
+def pretend(shell: Shell, address: str, status: object) -> None:
+    """Put a fake node at an address."""
+    shell.network.sites[address] = Site(_Stale(status), timeout=None)
+
+
 def reporting(name: str, **fields: Any) -> _Member:
     """Return a member whose status has these fields."""
     return _Member(ListedMember(name), NodeStatus(**fields))
@@ -110,13 +119,14 @@ def test_status_check_accepts_a_small_cluster() -> None:
 @pytest.mark.parametrize(
     ("contacts", "why", "is_fault"),
     [
-        ([0, 0], "only 2", False),
-        ([0, 900], "heard from 1", True),
+        ([None, 499], "only 2", False),
+        ([0, 500], "heard from 1", True),
+        ([0, None], "heard from 1", True),
         ([0] * 3, "lag", True),
     ],
 )
 def test_lack_of_tolerance_is_a_fault_unless_the_cluster_is_just_small(
-    contacts: list[int], why: str, is_fault: bool
+    contacts: list[int | None], why: str, is_fault: bool
 ) -> None:
     members = [
         {"id": str(number), "suffrage": "voter", "last_contact_ms": milliseconds}
@@ -314,6 +324,91 @@ def test_status_reports_problems_that_an_administrator_should_fix() -> None:
     assert "users" not in shell.run("status").out
 
 
+def test_status_does_not_compare_the_users_that_the_cluster_keeps() -> None:
+    members = [
+        reporting("a", users="aa", users_revision=2, admin_passwords=1),
+        reporting("b", users="bb", users_revision=1, admin_passwords=2),
+    ]
+    [warning] = _member_warnings(members)
+    assert "different admin passwords" in warning
+
+
+def test_status_takes_a_version_from_the_leader_only_for_a_silent_member() -> None:
+    shell = Shell()
+    status = status_of(shell, 0)
+    members = status["members"]
+    members[1]["version"] = members[2]["version"] = "2.0.0"
+    members.append(members[2] | {"id": "node3", "http": "", "version": None})
+    pretend(shell, "localhost:11000", status)
+    shell.lose(2)
+    out = shell.run("status").out
+    assert f"{__version__} on node0, node1; 2.0.0 on node2; unknown on node3\n" in out
+    assert rows_of(out)["node3"][:4] == ["voter", "-", "-", "-"]
+    assert "\nnode3: its HTTP address is not known\n" in out
+
+
+@pytest.mark.parametrize("reason", ["do this", None])
+def test_cluster_without_a_leader_is_explained_by_a_node_if_it_can(
+    reason: str | None, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    shell = Shell()
+    status = status_of(shell, 2) | {"leader": None, "leaderless": reason}
+    shell.network.sites.clear()
+    pretend(shell, "localhost:11002", status)
+    said = shell.run("status --endpoint localhost:11002").err
+    assert (reason or "1 of 3 voters can be reached") in said
+    timeout = Mock(side_effect=Unavailable("timed out"))
+    monkeypatch.setattr("hraftd.cli.dispatch._action", lambda *_: timeout)
+    said = shell.run("transfer --endpoint localhost:11002").err
+    assert said == f"timed out: localhost:11002: {reason or 'there is no leader'}"
+
+
+@pytest.mark.parametrize("change", [{"leader": None}, {"term": 1}])
+def test_unreachable_leader_is_attested_only_by_its_current_followers(
+    change: dict[str, object],
+) -> None:
+    shell = Shell()
+    pretend(shell, "localhost:11002", status_of(shell, 2) | change)
+    del shell.network.sites["localhost:11000"]
+    out = shell.run("status --endpoint localhost:11001").out
+    assert "node0 is the leader according to node1, but its own" in out
+
+
+def test_status_does_not_warn_that_an_unrelated_cluster_lacks_a_leader() -> None:
+    shell = Shell()
+    lost = {"cluster": "other", "leader": None, "leaderless": "do this"}
+    pretend(shell, "other:1", status_of(shell, 1) | lost)
+    out = shell.run("status --endpoint localhost:11000,other:1").out
+    assert "second cluster" in out
+    assert "do this" not in out
+    assert "None" not in out
+
+
+def test_cut_off_endpoint_is_not_mistaken_for_a_former_member() -> None:
+    """More nodes know the leader of a recovery, but the cluster still has its own."""
+    shell = Shell()
+    ours, status = status_of(shell, 0)["cluster"], status_of(shell, 2)
+    extra = [status["members"][2] | {"id": it, "http": f"{it}:1"} for it in "xy"]
+    for member in extra:
+        recovered = {"cluster": f"{ours}.1.5.1000.aa", "me": {"id": member["id"]}}
+        pretend(shell, member["http"], status | recovered)
+    status |= {"leader": None, "members": status["members"] + extra}
+    pretend(shell, "localhost:11002", status)
+    document = json.loads(shell.run("status --json --endpoint localhost:11002").out)
+    assert (document["cluster"], document["leader"]) == (ours, "node0")
+
+
+def test_node_without_a_cluster_has_neither_relatives_nor_the_newest_data() -> None:
+    shell = Shell()
+    status = status_of(shell, 1) | {"cluster": None, "leader": None}
+    pretend(shell, "localhost:11001", status)
+    command = "status --endpoint localhost:11001"
+    assert shell.run(command).out.startswith("No cluster yet\n")
+    shell.lose(0)
+    shell.lose(2)
+    assert "Newest data" not in shell.run(command).out
+
+
 @pytest.mark.parametrize(("counts", "warnings"), [((1, 2, 1), 1), ((2, 2, None), 0)])
 def test_status_reports_a_leftover_admin_password(counts: tuple, warnings: int) -> None:
     members = [
@@ -354,6 +449,9 @@ def test_status_suggests_that_an_untrusted_member_has_missed_a_new_authority(
     [warning] = _member_warnings(members, survey.untrusted)
     assert warning.startswith("b: reworded")
     assert warning.endswith("copy the latest ca.pem and ca.key to b") == is_advised
+    # The member may still respond at an address that the user has given.
+    members[1] = _Member(members[1].listed, NodeStatus())
+    assert _member_warnings(members, survey.untrusted) == []
 
 
 @pytest.mark.parametrize(

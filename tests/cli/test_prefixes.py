@@ -1,12 +1,14 @@
 """A prefix means the same keys in every command, and ``history`` shows their past."""
 
 import json
-from itertools import cycle
+from itertools import count, cycle, repeat
 from shlex import quote
 
 import pytest
 
 from hraftd.cli.exit_codes import FAILED
+from hraftd.client import Compacted
+from hraftd.client.watching import Watch
 from hraftd.common.prefixes import complete_prefix
 from tests.cli import Shell
 
@@ -78,6 +80,89 @@ def test_history_shows_each_change_with_its_value_and_ends():
     assert shell.run(f"history db --after {first[0]}").out.count("\n") == len(rows) - 1
     unknown = shell.run("history nothing")
     assert (unknown.status, unknown.out) == (0, "")
+
+
+def test_history_reports_only_the_first_neighbour_that_it_skips():
+    shell = Shell()
+    for key in ("dba", "db/port", "dbb"):
+        shell.run(f"set {key} 1")
+    ran = shell.run("history db")
+    assert [line.split()[2] for line in ran.out.splitlines()] == ["db/port"]
+    skipped, complete, _ = ran.err.splitlines()
+    assert "skipping keys such as 'dba', which are not under 'db/'" in skipped
+    assert complete == "hraftd history: complete from index 1"
+
+
+def test_history_ends_at_the_present(monkeypatch):
+    shell = Shell(expires=False)
+    present = json.loads(shell.run("set db/port 1 --json").out)["index"]
+    enter, starts = Watch.__aenter__, {}
+
+    async def enter_after_a_write(watch):
+        if watch not in starts:
+            starts[watch] = watch.index
+            await shell.begin("set db/port later").outcome
+        return await enter(watch)
+
+    monkeypatch.setattr(Watch, "__aenter__", enter_after_a_write)
+    assert shell.run("history db/").out == f"{present}  set     db/port = 1\n"
+    ahead = shell.run(f"history db/ --after {present + 99}")
+    assert (ahead.status, ahead.out, [*starts.values()]) == (0, "", [0, present + 1])
+
+
+def test_history_ends_soon_after_a_lagging_node_has_caught_up():
+    shell = Shell(expires=False)
+    shell.run("set db/port 1")
+    shell.group.cut("node2")
+    shell.run("set other 1")
+    front, _, lagging = shell.network.sites.values()
+    own, other = front.getResourceFor(None), lagging.getResourceFor(None)
+    front.getResourceFor = lambda it: other if b"watch" in it.path else own
+    running = shell.begin("history db/")
+    shell.until(lambda: running.out)
+    assert not running.outcome.called
+    shell.group.heal()
+    healed = shell.group.clock.seconds()
+    shell.until(lambda: running.outcome.called)
+    assert shell.group.clock.seconds() - healed < 1
+
+
+@pytest.mark.parametrize(
+    ("oldest", "is_complete"),
+    [
+        (lambda: count(100, 10), True),
+        (lambda: count(100, 1000), True),
+        # A node may refuse for another reason, and report an earlier index.
+        (lambda: iter([100, 10, 1]), True),
+        (lambda: count(100, 10**15), False),
+        (lambda: repeat(None), False),
+    ],
+    ids=["slow", "fast", "receding", "beyond the present", "not reported"],
+)
+def test_history_gives_up_more_changes_while_the_oldest_keep_going(
+    oldest, is_complete, monkeypatch, tmp_path
+):
+    shell, backup = Shell(expires=False), quote(str(tmp_path / "backup"))
+    # A restore raises the index far enough.
+    shell.run(f"backup {backup}")
+    present = json.loads(shell.run(f"restore {backup} --yes --json").out)["index"]
+    firsts, tried = oldest(), {}
+
+    async def enter(watch):
+        tried[watch] = watch.index
+        assert len(tried) < 10
+        first = next(firsts)
+        if first in (None, 10) or watch.index < first - 1:
+            raise Compacted("they are gone", first)
+        # Without an oldest index, this error ends the search.
+        raise Compacted("it would have worked", None)
+
+    monkeypatch.setattr(Watch, "__aenter__", enter)
+    ran = shell.run("history db/")
+    assert ran.err == ("it would have worked" if is_complete else "they are gone")
+    assert [*tried.values()] == sorted(set(tried.values()))
+    assert max(tried.values()) <= present
+    assert all(watch.is_closed for watch in tried)
 
 
 def test_history_says_where_it_begins_once_older_changes_are_gone(tmp_path):

@@ -1,5 +1,6 @@
 """``hraftd inspect`` and ``--backup`` read a backup file without a node."""
 
+import gzip
 import io
 import json
 import sqlite3
@@ -15,6 +16,7 @@ from twisted.internet.task import Clock
 from hraftd.cli.arguments.parsing import read_options
 from hraftd.cli.dispatch import perform, prepare
 from hraftd.cli.exit_codes import CONDITION_FAILED, FAILED, USAGE, CommandError
+from hraftd.cli.offline import backups
 from hraftd.cli.offline.backups import BackupKeys, inspect
 from hraftd.cli.output import Screen
 from hraftd.node.gateway.backups.backup_file import (
@@ -25,11 +27,12 @@ from hraftd.node.gateway.backups.backup_file import (
 )
 from hraftd.node.gateway.backups.contents import read_contents
 from hraftd.node.kv.codec import encode_command
-from hraftd.node.kv.commands import Set, Timestamped
+from hraftd.node.kv.commands import MarkedTransaction, Set, Timestamped
 from hraftd.node.kv.records import INDEX_BYTES
 from hraftd.node.kv.snapshot import DEADLINES, KEYS, encode_items
 from hraftd.node.kv.snapshot_header import Header, encode_header
 from hraftd.node.kv.store import KeyValueStore
+from tests.cli import Terminal
 from tests.released.stored import listing
 
 RELEASED = Path(__file__).parent.parent / "released"
@@ -63,7 +66,8 @@ def backup_of(chunks: list[bytes]) -> bytes:
 def backup(tmp_path: Path) -> Path:
     store = KeyValueStore()
     store.apply(1, encode_command(Set(tuple(PAIRS.items()))))
-    store.apply(2, encode_command(Timestamped(5000, Set((("lock", "me"),), 30_000))))
+    lock = MarkedTransaction((), (Set((("lock", "me"),), 30_000),))
+    store.apply(2, encode_command(Timestamped(5000, lock)))
     path = tmp_path / "backup"
     path.write_bytes(backup_of([*store.snapshot()]))
     return path
@@ -86,6 +90,21 @@ def test_list_and_export_select_keys_as_in_a_cluster(backup: Path) -> None:
     assert run("list", "--backup", backup, *options) == (0, "app/db/pört\napp/name\n")
     _, exported = run("export", "app/db", "--backup", backup)
     assert json.loads(exported) == {"host": "h", "pört": "1\0"}
+    _, listed = run("list", "lock", "--backup", backup, "--json")
+    assert json.loads(listed)["ephemeral"] == "lock"
+
+
+def test_page_ends_once_its_values_fill_a_block(
+    backup: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    options = read_options("list", ["--backup", str(backup)])
+    with closing(BackupKeys.load(options)) as keys:
+        monkeypatch.setattr(backups, "_BLOCK_BYTES", len("h") + len("1\0"))
+        page = Deferred.fromCoroutine(keys.read(None)).result
+    assert ([it.value for it in page.items], page.more) == (["h", "1\0"], True)
+    # The temporary file goes with the connection.
+    with pytest.raises(sqlite3.ProgrammingError, match="closed"):
+        keys.read(None).send(None)
 
 
 @pytest.mark.parametrize("option", ["--wait=1s", "--level=local"])
@@ -101,6 +120,23 @@ def test_backup_that_cannot_be_read_is_an_error_and_not_an_empty_store(
     assert run(*command, tmp_path) == (FAILED, "")
     monkeypatch.setattr("sys.stdin", None)
     assert run(*command, "-") == (USAGE, "")
+    monkeypatch.setattr("sys.stdin", Terminal())
+    assert run(*command, "-") == (USAGE, "")
+
+
+def test_standard_input_is_needed_only_for_a_dash(
+    backup: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("sys.stdin", None)
+    assert run("get", "apple", "--backup", backup) == (0, "fruit\n")
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(backup.read_bytes())))
+    assert run("get", "apple", "--backup", "-") == (0, "fruit\n")
+
+
+def test_compressed_backup_is_recognized(backup: Path) -> None:
+    backup.write_bytes(gzip.compress(backup.read_bytes()))
+    with pytest.raises(CommandError, match="decompress it first"):
+        inspect(read_options("inspect", [str(backup)]), Screen())
 
 
 def chunk(header: Header, kind: bytes, record: bytes) -> bytes:
@@ -167,6 +203,30 @@ def test_inspect_counts_keys_and_bytes_by_prefix(backup: Path) -> None:
     }
 
 
+def test_inspect_prints_a_table_unless_no_key_matches(backup: Path) -> None:
+    origin = "intact backup of cluster c1 at index 2\n"
+    assert run("inspect", backup) == (
+        0,
+        f"{origin}5 keys, 51 bytes\n"
+        "KEYS  BYTES  PREFIX\n"
+        "   3     35  app/\n"
+        "   2     16  (other)\n",
+    )
+    assert run("inspect", backup, "no") == (0, f"{origin}0 keys under no/, 0 bytes\n")
+
+
+def test_inspect_counts_the_keys_of_too_many_prefixes_together(
+    backup: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    store = KeyValueStore()
+    keys = "a/1", "b/1", "b/2", "c/1", "d/1"
+    store.apply(1, encode_command(Set(tuple((key, "") for key in keys))))
+    backup.write_bytes(backup_of([*store.snapshot()]))
+    monkeypatch.setattr(backups, "_MAX_PREFIXES", 2)
+    rows = json.loads(run("inspect", backup, "--json")[1])["prefixes"]
+    assert {it["prefix"]: it["keys"] for it in rows} == {"a/": 1, "b/": 2, "": 2}
+
+
 def test_damage_to_any_byte_of_the_data_fails_without_output(backup: Path) -> None:
     intact = backup.read_bytes()
     start = intact.index(b"}\n") + 1
@@ -197,9 +257,9 @@ def test_released_backups_show_the_keys_that_a_store_loads(
             for name in files.namelist():
                 if name.endswith(".backup"):
                     files.extract(name, tmp_path / archive.stem)
-    backups = [*tmp_path.rglob("*.backup")]
-    assert backups
-    for backup in backups:
+    extracted = [*tmp_path.rglob("*.backup")]
+    assert extracted
+    for backup in extracted:
         store = KeyValueStore()
         restoration = store.restore()
         for chunk in BackupReader().feed(backup.read_bytes()):

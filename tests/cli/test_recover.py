@@ -19,7 +19,8 @@ from hraftd.cli.process import run_command
 from hraftd.common.markers import MarkerFile
 from hraftd.node.kv.accounts import Accounts
 from hraftd.node.kv.codec import encode_command
-from hraftd.node.kv.commands import Set, SetAccounts
+from hraftd.node.kv.commands import Set, SetAccounts, SetUsers
+from hraftd.node.kv.users import StoredUsers
 from hraftd.raft.configuration import Configuration, Server, Suffrage
 from hraftd.raft.messages import Entry, HardState
 from hraftd.storage.database import Database
@@ -136,6 +137,21 @@ def test_recover_says_whether_etcds_authentication_will_be_enabled(
         database.write(HardState(1, NODE), [Entry(3, 1, command)], CLUSTER)
     assert operator.recovers("--yes") == DONE
     assert f"etcd's authentication will be {state}" in capsys.readouterr().out
+
+
+@pytest.mark.parametrize("sign", ["users", "marker"])
+def test_recover_warns_that_a_secure_node_may_have_outdated_users(
+    operator: _Operator, capsys: pytest.CaptureFixture[str], sign: str
+) -> None:
+    if sign == "marker":
+        MarkerFile(operator.data_dir, "secure").write()
+    else:
+        command = encode_command(SetUsers(StoredUsers(1, "", "admin")))
+        with closing(Database(operator.data_dir, NODE)) as database:
+            database.open()
+            database.write(HardState(1, NODE), [Entry(3, 1, command)], CLUSTER)
+    assert operator.recovers("--yes") == DONE
+    assert "Check them with hraftd\n  user --cluster --list," in capsys.readouterr().out
 
 
 def test_recover_warns_that_etcd_keys_without_users_will_be_open(
@@ -407,6 +423,21 @@ def test_recover_asks_the_raft_port_if_the_http_address_does_not_lead_to_the_mem
         http = {"none": "", "closed": closed, "shared": shared}[client_url]
         operator.knows(Server("node1", raft, http))
         _check_outcome(operator, capsys, refusal)
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize(
+    "change",
+    [{"leader": "malformed"}, {"me": {}}, {"leader": {"id": "node2"}, "cluster": None}],
+)
+def test_incomplete_status_does_not_prove_that_there_is_no_leader(
+    operator: _Operator, capsys: pytest.CaptureFixture[str], closed: str, change: dict
+) -> None:
+    responses = _status(None)
+    responses["/status"][1].update(change)
+    with _serving(responses) as http:
+        operator.knows(Server("node1", closed, http))
+        _check_outcome(operator, capsys, UNKNOWN)
 
 
 @pytest.mark.medium

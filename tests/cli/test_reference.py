@@ -43,6 +43,7 @@ TYPED = [
     ("hraftd get pyproject.t", set()),
     ("hraftd lock a --wai", {"--wait"}),
     ("hraftd lock a -- ls --tt", set()),
+    ("hraftd get --raw --le", {"--level"}),
 ]
 
 

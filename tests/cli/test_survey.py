@@ -16,7 +16,11 @@ from twisted.internet.protocol import Factory, Protocol
 from twisted.web.resource import Resource
 from twisted.web.server import Site
 
+from hraftd.cli.client.survey import Survey
+from hraftd.cli.exit_codes import USAGE
 from hraftd.node.gateway.backups.backup_file import keys_in
+from hraftd.node.status import ListedMember, NodeAddress, NodeStatus
+from hraftd.security.directory import make_directory
 from tests.tools.seeds import SEED
 
 from . import Shell
@@ -190,8 +194,11 @@ def test_member_that_lost_its_disk_and_waits_does_not_count_as_reachable() -> No
 def test_choice_of_a_stray_node_is_reported_while_the_cluster_is_down(
     tmp_path: Path,
 ) -> None:
-    ran = Endpoints().run(f"backup {tmp_path / 'a'}", ["a-stray:1", "dead:1", "hung:1"])
+    world, command = Endpoints(), f"backup {tmp_path / 'a'}"
+    ran = world.run(command, ["a-stray:1", "dead:1", "hung:1"])
     assert "using cluster zzz at a-stray:1, which may be the wrong one" in ran.err
+    for only in ("a-stray:1", "waiting:1"):
+        assert "warning" not in world.run(command, [only, "dead:1"]).err
 
 
 def test_command_fails_as_usual_if_no_endpoint_responds() -> None:
@@ -200,21 +207,81 @@ def test_command_fails_as_usual_if_no_endpoint_responds() -> None:
     assert "dead:1: connection refused; dead:2: connection refused" in ran.err
 
 
-def test_anonymous_client_may_import_without_the_right_to_see_a_status(
-    tmp_path: Path,
-) -> None:
-    class SecureNode(FakeNode):
-        def render(self, request) -> bytes:
-            if request.path != b"/status":
-                return super().render(request)
-            request.setResponseCode(401)
-            return b'{"error": "authentication required"}'
+class RefusingNode(FakeNode):
+    """Refuses to show its status."""
 
-    world, node = Endpoints(), SecureNode({})
+    def __init__(self, response_code: int, code: str | None) -> None:
+        super().__init__({})
+        self.response_code = response_code
+        self.code = code
+
+    def render(self, request) -> bytes:
+        if request.path != b"/status":
+            return super().render(request)
+        request.setResponseCode(self.response_code)
+        return json.dumps({"error": "refused", "code": self.code}).encode()
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize(
+    ("refusal", "variable", "is_tried"),
+    [
+        ((401, None), None, True),
+        ((401, "not_authenticated"), None, True),
+        ((400, None), None, False),
+        ((401, None), "HRAFTD_USER", False),
+        ((401, None), "HRAFTD_SECURE", False),
+    ],
+)
+def test_anonymous_client_may_import_without_the_right_to_see_a_status(
+    tmp_path: Path, monkeypatch, refusal, variable, is_tried
+) -> None:
+    world, node = Endpoints(), RefusingNode(*refusal)
     world.serve("secure:1", node)
+    if variable == "HRAFTD_USER":
+        monkeypatch.setenv(variable, "ann:wrong")
+    elif variable == "HRAFTD_SECURE":
+        make_directory(tmp_path / "secure")
+        monkeypatch.setenv(variable, str(tmp_path / "secure"))
     (tmp_path / "a.json").write_text('{"a": "1"}')
-    world.run(f"import {tmp_path / 'a.json'}", ["secure:1", "dead:1"])
-    assert node.requests
+    ran = world.run(f"import {tmp_path / 'a.json'}", ["secure:1", "dead:1"])
+    assert bool(node.requests) == is_tried
+    assert ran.status != USAGE
+
+
+def test_status_adds_the_other_errors_to_a_refusal_but_not_to_an_outage() -> None:
+    world = Endpoints()
+    world.serve("secure:1", RefusingNode(400, None))
+    refused = world.run("status", ["secure:1", "dead:1"])
+    assert "endpoint dead:1: connection refused\n" in refused.err
+    assert world.run("status", ["dead:1", "dead:2"]).err.count("dead:1") == 1
+
+
+def _status(
+    cluster: str, members: str, *, has_leader: bool = False, role: str = "follower"
+) -> NodeStatus:
+    """Return the status of a node. Each letter of ``members`` is an address."""
+    return NodeStatus(
+        cluster=cluster,
+        members=tuple(ListedMember(it, http=it) for it in members),
+        leader=NodeAddress("leader") if has_leader else None,
+        role=role,
+    )
+
+
+@pytest.mark.parametrize(
+    "statuses",
+    [
+        {"a": _status("2", "ab"), "z": _status("1", "xyz")},
+        {"a": _status("2", "ab"), "z": _status("1", "yz", has_leader=True)},
+        {"a": _status("2", "bc"), "z": _status("1", "yz")},
+        {"a": _status("1", "yz", role="removed"), "z": _status("1", "yz")},
+        {"a": _status("1", ""), "z": _status("1", "yz")},
+    ],
+    ids=["larger", "led", "present", "not removed", "listed"],
+)
+def test_most_authoritative_endpoint_comes_first(statuses) -> None:
+    assert Survey(None, 1, statuses).ranked() == ["z", "a"]
 
 
 def test_status_says_how_to_log_in_if_only_some_members_require_it() -> None:

@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 from hraftd.cli.exit_codes import NOT_RUN
+from hraftd.cli.programs.etcd_keys import real_name, real_value
 from hraftd.node.kv.etcd.layout import name_of, written
 from tests.cli.programs.world import world
 
@@ -66,3 +67,8 @@ def test_binary_value_is_refused(world):
     ran = world.shell.run(f"{RENDER} etcd/key//app/")
     assert ran.status == NOT_RUN
     assert "'etcd/key//app/blob' is binary" in ran.err
+
+
+def test_name_that_etcd_could_not_have_stored_is_an_ordinary_key():
+    name = "etcd/key/\u20ac"
+    assert (real_name(name), real_value(name, "text")) == (name, "text")

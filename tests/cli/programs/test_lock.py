@@ -90,7 +90,10 @@ def test_only_a_semaphore_tells_the_command_its_slot(
 
 
 @pytest.mark.parametrize("line", ["job", "job --hold 1m", "job --limit 2"])
-def test_loss_that_only_the_release_finds_sets_the_status(world, supervisor, line):
+def test_loss_that_only_the_release_finds_sets_the_status(
+    world, supervisor, line, monkeypatch, capsys
+):
+    monkeypatch.setattr(getLogger("hraftd.client"), "propagate", False)
     command = Deferred()
     supervisor.start = lambda *_: command
     outcome, _ = begin(world, line)
@@ -100,6 +103,8 @@ def test_loss_that_only_the_release_finds_sets_the_status(world, supervisor, lin
     with pytest.raises(CommandError, match="had already ended") as stop:
         world.result_of(outcome)
     assert stop.value.status == LOCK_LOST
+    # The client does not report the loss a second time.
+    assert capsys.readouterr().err == ""
 
 
 def test_renewals_keep_the_deadline_of_the_command_ahead(world, supervisor):

@@ -3,21 +3,24 @@
 import signal
 import tracemalloc
 from pathlib import Path
+from unittest.mock import Mock
 from zlib import crc32
 
 import pytest
-from twisted.internet.defer import Deferred, fail
+from twisted.internet.defer import Deferred, fail, succeed
 
 from hraftd.cli.exit_codes import NOT_RUN
 from hraftd.cli.programs.prefix_mirrors import PrefixMirrors
 from hraftd.cli.programs.settings_cache import SettingsFile
+from hraftd.cli.programs.supervisor import Outcome
 from hraftd.client import Client, NotAuthenticated, Unavailable, watching
 from hraftd.client.failover.cluster_pin import ANY
+from hraftd.client.mirroring.cache import MirrorCache
 from hraftd.client.mirroring.files import CacheFiles
 from hraftd.client.mirrors import Mirror
 from hraftd.client.streams.event_stream import StreamRequest
 from hraftd.client.transport.waiters import sleep
-from tests.cli.programs.world import world
+from tests.cli.programs.world import FakeProgram, world
 from tests.client.real_world import RealWorld
 
 __all__ = ["world"]
@@ -283,8 +286,48 @@ def test_same_keys_are_written_again_only_if_the_file_is_gone():
 def test_cache_of_2_0_0_serves_all_prefixes_or_none_and_can_be_removed():
     CacheFiles(CACHE, "db/", ADDRESSES).save({"db/host": "1"}, "c", 1)
     assert not list(settings_file("db/", "login/").usable({}, {}))
+    problems = {}
+    assert (len([*settings_file("db/").usable(problems, {})]), problems) == (1, {})
     settings_file("db/").remove()
     assert not CACHE.exists()
+
+
+def test_last_key_may_be_deleted_from_a_cache_of_2_0_0():
+    CacheFiles(CACHE, "db/", ADDRESSES).save({"db/host": "1"}, "c", 1)
+    settings_file("db/").save({}, "c", 2)
+    assert [keys for _, _, keys in settings_file("db/").usable({}, {})] == [{}]
+
+
+def test_unreadable_cache_is_reported_with_the_reason(monkeypatch):
+    def reason():
+        problems = {}
+        assert not list(settings_file("db/").usable(problems, {}))
+        return str(*problems.values())
+
+    CACHE.mkdir()
+    assert reason() == "it is not a regular file"
+    CACHE.rmdir()
+    CACHE.touch()
+    with monkeypatch.context() as patch:
+        patch.setattr(Path, "open", Mock(side_effect=OSError(5, "broken", "cache")))
+        assert reason() == "broken"
+
+
+@pytest.mark.parametrize("line", ["run --restart --env", "render template - --prefix"])
+def test_command_waits_for_a_slow_write_of_its_cache(world, monkeypatch, line):
+    write = MirrorCache._apply_pending
+
+    async def write_slowly(cache):
+        await sleep(world.shell.group.clock, 1)
+        await write(cache)
+
+    monkeypatch.setattr(MirrorCache, "_apply_pending", write_slowly)
+    monkeypatch.setattr(FakeProgram, "start", lambda *_: succeed(Outcome(0)))
+    Path("template").touch()
+    world.shell.run("set db/host 1")
+    program = " -- program" if line.startswith("run") else ""
+    assert world.shell.run(f"{line} db --cache cache{program}").status == 0
+    assert CACHE.exists()
 
 
 def test_start_from_the_cache_warns_and_leaves_the_file_alone(world, caplog):

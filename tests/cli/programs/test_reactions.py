@@ -1,10 +1,12 @@
 """How often ``run`` and ``watch`` start their program, on a simulated clock."""
 
 import json
+import re
 
 import pytest
 
-from hraftd.cli.exit_codes import NOT_ACQUIRED, NOT_RUN
+from hraftd.cli.exit_codes import NOT_ACQUIRED, NOT_FOUND, NOT_RUN
+from tests.cli.programs import posix_only
 from tests.cli.programs.world import World, world
 
 __all__ = ["world"]
@@ -68,6 +70,27 @@ def test_watch_runs_the_command_once_per_burst_of_changes(
     world.end_program()
     world.end_program()
     assert len(world.programs) == 3
+
+
+def test_watch_runs_the_command_after_a_restore_and_reports_its_failure(
+    world: World, tmp_path
+) -> None:
+    assert world.shell.run("watch app/ -- missing").status == NOT_FOUND
+    world.begin("watch app/")
+    backup = tmp_path / "backup"
+    world.type(f"backup '{backup}'", f"restore '{backup}' --yes")
+    world.end_program(3)
+    assert re.fullmatch("hraftd watch: .*: exited with status 3\n", world.errors)
+
+
+@posix_only
+def test_run_refuses_keys_that_together_exceed_the_systems_limit(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    world.type("set app/x 1")
+    monkeypatch.setattr("hraftd.cli.programs.variables._HEADROOM", 2**62)
+    refused = world.shell.run("run --env app -- program")
+    assert (refused.status, "too large" in refused.err) == (NOT_RUN, True)
 
 
 def test_program_reads_the_change_that_started_it_despite_a_cut_off_node(

@@ -151,7 +151,7 @@ def test_keys_are_undefined_if_every_prefix_has_a_name(world):
     Path("site.j2").write_text("{% for name in keys %}{% endfor %}")
     world.type("set prod/a 1")
     ran = world.shell.run("render site.j2 - --prefix env=prod")
-    assert "'keys' is undefined" in ran.err
+    assert ran.err.endswith("'keys' is undefined")
 
 
 def test_preview_writes_no_file_and_is_escaped_only_on_a_terminal(world):
@@ -249,6 +249,26 @@ def test_watch_follows_a_link_that_is_switched_even_during_a_validation(world):
     world.end_program()
     assert (os.listdir("second"), "wrote" in world.errors) == (["site.conf"], True)
     assert not Path("first/site.conf").exists()
+
+
+@posix_only
+def test_failed_reload_is_repeated_even_if_the_link_then_leads_to_a_current_file(world):
+    OUTPUT.symlink_to("first")
+    world.type("set nginx/upstream/host a")
+    world.begin(f"{RENDER} --watch")
+    Path("second").write_text("server a;\n")
+    OUTPUT.unlink()
+    OUTPUT.symlink_to("second")
+    world.end_program(1)
+    world.settle(1)
+    assert len(world.programs) == 2
+    world.end_program()
+    # The success has reset the pause to a second, which a quiet second follows.
+    world.type("set nginx/upstream/host b")
+    world.end_program(1)
+    world.settle(0.5)
+    assert len(world.programs) == 4
+    world.end_program()
 
 
 @pytest.mark.parametrize(("option", "limit"), [("", 60), ("--command-timeout 9s", 9)])

@@ -165,6 +165,11 @@ def test_first_start_validates_the_old_values_too(world, cache, forced):
     forced["validate"] = 1
     assert world.shell.run(f"{RUN} {VALIDATE} {cache} -- program").status == NOT_RUN
     assert not alive(world)
+    world.type("set app/x 1")
+    FakeCheck.log.clear()
+    assert world.shell.run(f"{RUN} {VALIDATE} {cache} -- program").status == NOT_RUN
+    # The old values are the same, and have just failed.
+    assert FakeCheck.log == ["validate"]
 
 
 def test_first_start_with_old_values_validates_the_new_ones_again(world, cache):
@@ -366,6 +371,58 @@ def test_lock_is_held_until_even_the_old_values_are_ready(world, forced):
     assert stopping(world)
 
 
+def test_lock_that_was_lost_is_acquired_again_for_the_next_restart(world, forced):
+    forced["ready"] = 1
+    world.begin(f"{RUN} {READY} --ready-timeout 1s --one-at-a-time lock")
+    assert world.errors.endswith("; still waiting\n")
+    world.type("set app/x 2")
+    finish_stopping(world)
+    finish_stopping(world)
+    assert "still waiting, and holding the lock until it is" in world.errors
+    world.type("set lock other --ttl 1h")
+    world.settle(4)
+    world.type("set app/x 3")
+    assert world.errors.endswith("waiting for the lock 'lock' before a restart\n")
+
+
+def test_lock_that_cannot_be_acquired_is_tried_again(world):
+    world.shell.run("set lock permanent")
+    world.begin(f"{RUN} {READY} --one-at-a-time lock")
+    world.type("set app/x 2")
+    assert "cannot acquire the lock 'lock'" in world.errors
+    world.type("delete lock")
+    assert stopping(world)
+
+
+@pytest.mark.parametrize("is_ready", [False, True])
+def test_cache_follows_a_renamed_key_once_the_program_is_ready(
+    world, forced, cache, tmp_path, is_ready
+):
+    forced["ready"] = int(not is_ready)
+    world.begin(f"{RUN} {READY} --ready-timeout 1s {cache}")
+    world.type("set app/X 1", "delete app/x")
+    assert (tmp_path / "cache").exists() == is_ready
+    forced.clear()
+    world.settle()
+    assert b"app/X" in (tmp_path / "cache").read_bytes()
+
+
+@pytest.mark.parametrize("line", [f"{RUN} {READY}", f"present a b {CHECK}"])
+def test_program_is_checked_only_once_its_process_exists(world, monkeypatch, line):
+    def start_slowly(program, *_):
+        program.has_started = False
+        return program.ended
+
+    monkeypatch.setattr(FakeProgram, "start", start_slowly)
+    world.shell.begin(f"{line} -- {quote(sys.executable)}")
+    world.settle(0.5)
+    assert (len(world.programs), FakeCheck.log) == (1, [])
+    world.programs[0].has_started = True
+    world.settle(0.1)
+    assert FakeCheck.log
+    world.end_program()
+
+
 def test_program_that_exits_while_it_waits_leaves_the_queue(world):
     world.shell.run("set app/lock other --ttl 1h")
     world.begin(ROLLING)
@@ -445,3 +502,14 @@ def test_program_is_stopped_promptly_if_its_key_is_unset_or_out_of_reach(
     finish_stopping(world)
     world.shell.until(lambda: running.outcome.called)
     assert world.shell.ended(running).status == 143
+
+
+def test_key_that_is_still_being_written_is_drained_too(world):
+    world.shell.group.cut("node0")
+    running = begin_present(world, "--drain 3s")
+    world.send(signal.SIGTERM)
+    world.settle()
+    assert not stopping(world)
+    world.settle(2.5)
+    finish_stopping(world)
+    world.shell.until(lambda: running.outcome.called)

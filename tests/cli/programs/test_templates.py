@@ -125,6 +125,15 @@ def test_invalid_and_oversized_templates_are_refused(monkeypatch):
         rendered("{% for _ in range(10**12) %}x{% endfor %}")
 
 
+def test_lack_of_memory_is_explained(monkeypatch):
+    def exhausted(_):
+        raise MemoryError
+
+    monkeypatch.setattr("hraftd.cli.programs.template.Buffer", exhausted)
+    with pytest.raises(UnusableKeys, match="too large for the available memory"):
+        rendered("x")
+
+
 def test_each_line_of_each_file_keeps_its_ending():
     Path("part").write_bytes(b"p\r\n")
     text = 'a\n{# \r\n #}b\r\n{% if 1 -%}\n\nc\r{% endif %}{% include "part" %}\n'
