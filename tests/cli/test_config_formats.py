@@ -410,6 +410,42 @@ def test_toml_limit_counts_names_and_values(
     assert "split it" in error("a.toml", text)
 
 
+@pytest.mark.parametrize(
+    ("limit", "extension", "text", "needed"),
+    [
+        ("reading.MAX_SIZE", "env", "a=1", 3),
+        ("flattening.MAX_SIZE", "env", "ab=c\nd=e", 5),
+        ("flattening.MAX_DEPTH", "json", '{"a": {"b": 1}}', 2),
+        ("flattening.MAX_DEPTH", "json", '{"a": [{"b": [[1]]}]}', 5),
+        ("env_format.MAX_NODES", "env", "a=1\nb=2\n", 4),
+        ("env_format.MAX_SIZE", "env", "a=xx\nb=${a}${a}", 6),
+        ("json_format.MAX_DEPTH", "json", '{"a": [], "b": []}', 2),
+        ("json_format.MAX_NODES", "json", '{"a": 1}', 3),
+        ("json_format.MAX_NODES", "json", '{"a": 1}' + "/**/" * 9, 4),
+        ("properties_format.MAX_NODES", "properties", "a=1\nb=2\n", 4),
+        ("properties_format.MAX_CHARACTERS", "properties", "a=1", 3),
+        ("toml_format.MAX_CHARACTERS", "toml", "a=1", 3),
+        ("yaml_format.MAX_DEPTH", "yaml", "a: [[1]]", 3),
+        ("yaml_format.MAX_NODES", "yaml", "a: 1", 3),
+        ("yaml_format.MAX_NODES", "yaml", "a: &a [1]\nb: *a", 7),
+        ("yaml_format.MAX_SIZE", "yaml", "a: &a xx\nb: *a", 6),
+        ("yaml_format._MAX_TAG_DIRECTIVES", "yaml", "\n%TAG !a! x\n---\na: 1", 1),
+    ],
+)
+def test_file_may_reach_a_limit_but_not_exceed_it(
+    monkeypatch: pytest.MonkeyPatch, limit: str, extension: str, text: str, needed: int
+) -> None:
+    monkeypatch.setattr(f"hraftd.cli.config_files.{limit}", needed)
+    assert read(f"a.{extension}", text)
+    monkeypatch.setattr(f"hraftd.cli.config_files.{limit}", needed - 1)
+    error(f"a.{extension}", text)
+
+
+@pytest.mark.parametrize(("documents", "end"), [(10, ", 20);"), (11, ", 20, ...);")])
+def test_error_lists_the_first_ten_documents(documents: int, end: str) -> None:
+    assert end in error("a.yaml", "---\na: 1\n" * documents)
+
+
 def test_total_size_of_flattened_key_names_is_limited() -> None:
     members = ", ".join(f'"{number}": 1' for number in range(400))
     assert "exceed 32 MiB" in error("a.json", f'{{"{"x" * 100_000}": {{{members}}}}}')

@@ -175,6 +175,7 @@ def test_anonymous_user_gets_rights_but_no_password(directory: Path) -> None:
     assert made.out == "done; anonymous requests now have these rights\n"
     users = Users.parse(read_directory(directory).text("users"), ())
     assert users.anyone.may_read("public/x")
+    assert "already had" not in run("user", str(directory), ANYONE, "read").err
 
 
 @pytest.mark.parametrize(
@@ -405,6 +406,7 @@ def test_user_command_creates_and_lists_a_certificate(
         (["anyone"], "anyone cannot have a certificate"),
         (["nobody"], "unknown user nobody"),
         (["../ca"], "not a valid user name"),
+        (["missing/ca"], "not a valid user name"),
         (["ca", "read"], "does not accept a list of rights"),
         (["ca"], "cannot make ca.key"),
     ],

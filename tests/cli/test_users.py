@@ -5,6 +5,7 @@ import json
 import shutil
 from pathlib import Path
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 from twisted.internet.task import Clock
@@ -14,7 +15,12 @@ from hraftd.cli.commands import COMMANDS, load
 from hraftd.cli.exit_codes import DONE, FAILED, UNAVAILABLE, USAGE, CommandError
 from hraftd.cli.output import Screen
 from hraftd.cli.users import places
-from hraftd.client import NotAuthenticated, OutcomeUnknown, PreconditionFailed
+from hraftd.client import (
+    NotAuthenticated,
+    OutcomeUnknown,
+    PreconditionFailed,
+    Unavailable,
+)
 from hraftd.client.blocking import Client
 from hraftd.common.environment import CLIENT_VARIABLES
 from hraftd.node.gateway.writes.version_gate import VersionGate
@@ -160,6 +166,53 @@ def test_unmarked_copy_is_marked_by_its_next_change(site):
     succeed("user dir app")
     succeed("user second --remove app")
     assert Path("second/users").read_text() == MARKER
+
+
+def test_unmarked_copy_is_marked_even_by_an_edit_that_changes_nothing(site):
+    shutil.copytree("dir", "second")
+    succeed("user dir app")
+    succeed("user second --set-rights old read")
+    assert Path("second/users").read_text() == MARKER
+
+
+def test_marked_file_is_never_edited_or_awaited(site, clock, monkeypatch):
+    site.file.write_text(MARKER)
+    ran = run("user dir app")
+    assert ("use --cluster in place" in ran.err, clock.seconds()) == (True, 0)
+    monkeypatch.setattr(VersionGate, "allows", lambda *_: False)
+    assert "requires every member to run" in run("user dir app").err
+    site.file.with_name("admin.password").unlink()
+    assert run("user dir app").status == USAGE
+    assert site.file.read_text() == MARKER
+
+
+def test_node_without_users_is_not_taken_for_an_old_release(site, monkeypatch):
+    status, plain = Client.status, {"users": None, "users_revision": None}
+    monkeypatch.setattr(
+        Client, "status", lambda *it, **named: status(*it, **named) | plain
+    )
+    assert "old" in succeed("user --cluster --list --secure dir")
+
+
+@pytest.mark.parametrize(("timeout", "seconds"), [(1, 1), (60, 2)])
+def test_silent_node_delays_an_edit_of_the_file_only_briefly(
+    site, monkeypatch, timeout, seconds
+):
+    status = Mock(side_effect=Unavailable("timed out"))
+    monkeypatch.setattr(Client, "status", status)
+    succeed(f"user dir app --timeout {timeout}")
+    assert status.call_args.kwargs["timeout"] == seconds
+
+
+def test_change_that_has_succeeded_needs_no_further_response(site, monkeypatch):
+    put = places._Cluster._put
+
+    def put_and_lose_the_node(*arguments):
+        put(*arguments)
+        monkeypatch.setattr(places._Cluster, "_get", Mock(side_effect=Unavailable("")))
+
+    monkeypatch.setattr(places._Cluster, "_put", put_and_lose_the_node)
+    assert site.knows(succeed("user dir app"))
 
 
 @pytest.mark.parametrize(

@@ -13,6 +13,7 @@ import yaml
 from hypothesis import example, given
 from hypothesis import strategies as st
 
+from hraftd.cli.config_files.tree import MAX_DEPTH
 from hraftd.cli.programs.settings import UnusableKeys
 from hraftd.cli.programs.template import InvalidTemplate, Template
 from hraftd.cli.templating import printing
@@ -179,11 +180,19 @@ def test_only_an_absent_file_is_optional():
         ("keys.host is string and keys.host is not number", "True"),
         ('{80: "x", "weekly": "y"}[keys.update]', "y"),
         ('"a\\nb" | indent(keys.update)', "a\nweeklyb"),
+        ('keys.port in ("80", keys.host) or keys.host == 1', "False"),
+        ("keys.host == none or keys.port < keys.servers", "True"),
+        ('"x" + keys.port ~ keys.host * 2', "x8080db.internaldb.internal"),
+        ('"{:.2}".format(keys.host)', "db"),
+        ("keys.blank | list | length", "0"),
+        ('{"a": 1}.gone | default(2)', "2"),
         # Conversions.
         ('keys.debug | bool or keys.get("gone") | bool', "False"),
         ("keys.port | int + 1", "8081"),
         ('keys.mode | int(base=8) ~ " " ~ "0x10" | int ~ " " ~ "08" | int', "493 16 8"),
         ("keys.host | int(7)", "7"),
+        ("keys.host | int(7, base=16)", "7"),
+        ("""('["abc"]' | from_json)[0] | first""", "a"),
         ("true | int ~ 10 | int(base=16)", "110"),
         ("""('["[1]"]' | from_json)[0] | length""", "3"),
         ("(keys.servers | from_json)[0].items + 1", "3"),
@@ -198,12 +207,14 @@ def test_only_an_absent_file_is_optional():
         ("(keys | tojson | from_json).debug", "false"),
         ('keys["routes//api"]', "a"),
         ('"gone/user" in keys or "db/gone" in keys', "False"),
+        ("keys.db is sameas keys.db", "True"),
         # HTML is escaped only on request.
         ('"<" | tojson + keys.db.user', '"<"x&y'),
         ('"<" | safe + keys.db.user', "<x&y"),
         ('"<" | e + keys.db.user', "&lt;x&y"),
         ('{"a": keys.db.user, "b": none} | xmlattr', ' a="x&amp;y"'),
         ('{"a": keys.db.user} | urlencode ~ " " | urlencode', "a=x%26y%20"),
+        ("80 | urlencode", "80"),
         # Ansible's names.
         ('"\xe9" | b64encode ~ "w6\\nk=" | b64decode', "w6k=\xe9"),
         (r'keys.host | regex_replace("(D.)\\..*", "\\1", ignorecase=true)', "db"),
@@ -211,6 +222,7 @@ def test_only_an_absent_file_is_optional():
         (r'keys.host | regex_search("(.)(.)", "\\2", "\\1") | join', "bd"),
         ('keys.host | regex_findall("n.") | join(",")', "nt,na"),
         ('"a.b" | regex_escape', r"a\.b"),
+        (r'"a\nb" | regex_findall("^.", multiline=true) | join', "ab"),
         ('keys | select("match", "db") | join(",")', "db/pool/size,db/user"),
         ('keys.host is search("int") and keys.host is not match("int")', "True"),
         ('"a/b" | basename ~ "a/b" | dirname ~ "a,b" | split(",") | last', "bab"),
@@ -236,6 +248,12 @@ def test_expression(expression, expected):
         ("keys.host > 1", "is text, not a number"),
         ("[1] + keys.servers", "| from_json"),
         ("keys.port + 1", "| int"),
+        ("1 + keys.port", "| int"),
+        ("keys.port + keys.gone", "no key 'gone'"),
+        ("keys.port == keys.gone", "no key 'gone'"),
+        ("keys.blank == none", "null"),
+        ("keys.host[keys.workers]", "| int"),
+        ("keys.host | items | list", "| from_json"),
         ("keys.port * 2", "| int"),
         ("keys.port % 2", "| int"),
         ("keys.port + keys.workers", "| int"),
@@ -293,6 +311,16 @@ def test_doubtful_expression_fails_with_advice_and_without_the_value(
 def test_python_objects_never_reach_the_file(use, value):
     with pytest.raises(UnusableKeys, match=r"be written|no value"):
         rendered(f"{{{{ {use.replace('X', f'({value})')} }}}}", **KEYS)
+
+
+def test_macro_named_format_takes_any_argument():
+    text = "{% macro format(it) %}{{ it | length }}{% endmacro %}"
+    assert rendered(text + "{{ namespace(format=format).format([0, 0]) }}") == "2"
+
+
+def test_sections_nest_as_deeply_as_in_an_imported_file():
+    text = "{{ keys" + ".a" * MAX_DEPTH + " | join }}"
+    assert rendered(text, **{"a/" * MAX_DEPTH + "b/c": "1"}) == "b"
 
 
 def test_template_can_ask_for_html_escaping():
