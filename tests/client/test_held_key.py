@@ -28,13 +28,15 @@ GONE = FakeResponse(200, {"index": 3, "ran": "else", "results": [{"value": None}
 class Holder(World):
     """A lock that was acquired at time 0, on a machine that can be suspended."""
 
-    def __init__(self, ttl=TTL, **options):
+    def __init__(self, ttl=TTL, hold=0, **options):
         super().__init__(A, **options)
         #: The seconds that have passed without any timer running.
         self.suspended = 0
         self.client._session.seconds = lambda: self.clock.seconds() + self.suspended
         self[A].otherwise = RENEWED
-        self.lock = take(self, self.client.lock("job", ttl))
+        self.lock = self.client.lock("job", ttl)
+        self.lock._held.hold = hold
+        take(self, self.lock)
         self.losses = []
         self.lock.lost().addCallback(self.losses.append)
 
@@ -185,12 +187,44 @@ def test_unexpected_error_of_a_renewal_is_logged(unhandled, is_released):
     assert unhandled.pop() is ZeroDivisionError
 
 
+@pytest.mark.parametrize("is_dropped", [False, True])
+def test_key_lasts_until_the_end_of_its_hold_unless_that_is_dropped(is_dropped):
+    world, hold = RealWorld(), 3 * TTL
+    world.pass_time(TTL, 1)
+    lock = world.client.lock("job", TTL)
+    lock._held.hold = hold
+    take(world, lock)
+    for left in hold, hold - TTL:
+        assert world.get("job").ttl == pytest.approx(left, abs=0.5)
+        world.pass_time(TTL - 1, 1)
+        world.pass_time(1)
+    if is_dropped:
+        lock._held.drop_hold()
+    world.result_of(lock.release())
+    assert (world.get("job") is None) == is_dropped
+
+
+@pytest.mark.parametrize("hold", [0, TTL])
 @pytest.mark.parametrize("timeout", [TTL / 2, TTL * 2])
-def test_release_waits_for_the_clients_timeout_but_at_most_for_the_ttl(timeout):
-    world = Holder(timeout=timeout)
+def test_release_waits_for_the_clients_timeout_but_at_most_for_the_ttl(timeout, hold):
+    world = Holder(hold=hold, timeout=timeout)
     timeouts = record_timeouts(world.client)
     world.result_of(world.lock.release())
     assert timeouts == [min(timeout, TTL)]
+
+
+def test_release_that_gets_no_response_reports_no_loss():
+    world = Holder(timeout=1)
+    world[A].otherwise = SILENT
+    assert world.result_of(world.lock.release()) is None
+
+
+def test_semaphore_checks_the_mark_of_its_limit_key_at_only_one_renewal():
+    world = RealWorld()
+    take(world, world.client.semaphore("job", 1, TTL))
+    requests = record_requests(world.client)
+    world.pass_time(TTL + 1, 0.5)
+    assert requests == ["/txn", "/key", "/txn", "/txn"]
 
 
 def test_garbage_is_collected_at_the_renewals_that_ask_for_it(monkeypatch):

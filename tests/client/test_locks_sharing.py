@@ -71,6 +71,31 @@ def test_endless_wait_inside_the_own_block_is_refused(is_lost, error):
         world.result_of(main(), 3)
 
 
+def test_task_that_has_released_a_lock_may_acquire_it_again():
+    world = RealWorld()
+    lock = world.client.lock("job", 60)
+
+    async def main():
+        await lock.acquire()
+        await lock.release()
+        return await lock.acquire()
+
+    assert world.result_of(main(), 1)
+
+
+def test_block_whose_lock_was_released_inside_it_ends_with_a_loss():
+    world = RealWorld()
+    lock = world.client.lock("job", 60)
+
+    async def main():
+        async with lock:
+            await lock.release()
+
+    with pytest.raises(LockLost, match="released"):
+        world.result_of(main(), 1)
+    assert take(world, lock).is_held
+
+
 def test_request_outlives_the_thread_or_task_that_has_made_it():
     class Task:
         pass

@@ -31,6 +31,12 @@ def test_repeated_warning_is_throttled_without_hiding_others(monkeypatch, caplog
     assert caplog.messages == ["a is lost"] * BURST + ["b is lost", last]
 
 
+def test_warning_need_not_have_a_subject(caplog):
+    log.logger.warning("no arguments")
+    log.logger.warning("%(kind)s arguments", {"kind": "named"})
+    assert caplog.messages == ["no arguments", "named arguments"]
+
+
 def test_info_that_a_program_has_asked_for_is_never_throttled(caplog):
     caplog.set_level(logging.INFO, "hraftd.client")
     for _ in range(2 * BURST):

@@ -326,6 +326,14 @@ def test_malformed_file_with_a_valid_checksum_is_replaced(path, fields, caplog):
     assert start_in_outage(path) == {"k": "new"}
 
 
+def test_file_of_another_program_is_not_read_to_its_end(path, monkeypatch):
+    path.write_bytes(b"a file that may be\nvery large")
+    monkeypatch.setattr(mirror_files, "crc32", checksum := Mock())
+    with pytest.raises(ValueError, match="unknown format"):
+        mirror_files.read_file(path, CacheFiles.FORMAT, State)
+    checksum.assert_not_called()
+
+
 def test_cache_of_another_prefix_is_ignored(path, caplog):
     with pytest.raises(Unavailable):
         start_in_outage(path, "")
@@ -365,6 +373,18 @@ def test_special_file_beside_the_cache_is_not_replaced(path):
     os.mkfifo(f"{path}.other1")
     with pytest.raises(ValueError, match="not a regular file"):
         save(path, "staging", B)
+
+
+@POSIX
+def test_nothing_is_written_beside_a_special_file_of_another_account(
+    tmp_path, monkeypatch
+):
+    """Such as ``/dev/null``."""
+    os.mkfifo(path := tmp_path / "pipe")
+    monkeypatch.setattr(os, "geteuid", lambda: path.stat().st_uid + 1)
+    with pytest.raises(ValueError, match="not a regular file"):
+        save(path, "new", A)
+    assert [*tmp_path.iterdir()] == [path]
 
 
 @pytest.mark.parametrize("name", ["", "directory/"])

@@ -1,6 +1,8 @@
 """A copy of a mirror shows one state, and any other read shows the latest."""
 
+from _thread import start_joinable_thread
 from collections import OrderedDict
+from functools import partial
 from itertools import count
 from threading import Thread
 
@@ -62,6 +64,20 @@ def test_lookup_after_listing_the_keys_shows_the_latest_value() -> None:
         first = next(iter(keys))
         listed = int(mirror.latest)
         assert int(mirror[first]) == listed + 1
+
+
+def test_lookup_out_of_order_shows_that_the_same_instruction_is_not_copying() -> None:
+    mirror = Restless()
+    lookups = [partial(mirror.__getitem__, key) for key in "cb"]
+    *_, value = [call() for call in (partial(list, mirror.keys()), *lookups)]
+    assert value == mirror.latest
+
+
+def test_mirror_can_be_copied_without_a_caller_in_python() -> None:
+    mirror, copy = Restless(), {}
+    mirror._now = lambda: MirrorState({"a": "1"})
+    start_joinable_thread(partial(copy.update, mirror)).join()
+    assert copy == {"a": "1"}
 
 
 def test_view_of_the_keys_stays_up_to_date() -> None:

@@ -4,7 +4,8 @@ import pytest
 from twisted.internet.defer import Deferred, TimeoutError
 
 from hraftd.client import Exists, Get, LockLost, Refused
-from tests.client.real_world import RealWorld, leave, take
+from hraftd.client.locking.diagnosis import ExpiryCheck
+from tests.client.real_world import RealWorld, leave, record_requests, take
 
 pytestmark = pytest.mark.filterwarnings("error::RuntimeWarning")
 
@@ -86,6 +87,30 @@ def test_waiter_is_refused_once_the_key_has_become_permanent():
     world.result_of(world.other.expire("job", None))
     with pytest.raises(Refused, match="has no TTL"):
         world.result_of(acquiring, 2 * TTL)
+
+
+def test_waiter_reads_a_ttl_only_if_the_key_stays_and_only_once_for_a_value():
+    world = RealWorld()
+    world.result_of(world.other.set("job", "first", ttl=TTL))
+    expiry, requests = ExpiryCheck(world.client, "job"), record_requests(world.client)
+    for total in 0, 1, 1:
+        world.result_of(expiry.check(world.get("job"), 1, is_last=False))
+        assert len(requests) == total
+    world.result_of(world.other.set("job", "permanent"))
+    with pytest.raises(Refused, match="has no TTL"):
+        world.result_of(expiry.check(world.get("job"), 1, is_last=True))
+
+
+@pytest.mark.parametrize(
+    "change", [lambda it: it.delete("job"), lambda it: it.set("job", "other")]
+)
+def test_permanent_key_that_has_changed_since_the_attempt_is_not_refused(change):
+    world = RealWorld()
+    world.result_of(world.other.set("job", "permanent"))
+    found, requests = world.get("job"), record_requests(world.client)
+    world.result_of(change(world.other))
+    world.result_of(ExpiryCheck(world.client, "job").check(found, 1, is_last=True))
+    assert requests == ["/key/job"]
 
 
 def test_semaphore_is_refused_only_if_all_slots_are_permanent():

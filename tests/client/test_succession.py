@@ -209,12 +209,12 @@ def test_late_refusal_of_a_request_for_the_former_cluster_moves_nothing():
     node = world.network.sites[B]
     facts = RESTORED | {"cluster": "staging"}
     refusal = FakeResponse(409, WRONG_CLUSTER.content | facts).encode()
-    node.script.append(refusal[:-1])
+    node.script.append(refusal[:-10])
     late = world.client.value("k", timeout=30)
     world.until(lambda: node.asked)
+    for number, byte in enumerate(refusal[-10:], 1):
+        world.clock.callLater(number / 2, node.connections[0].say, bytes([byte]))
     assert moves(world)
-    world.pass_time(2)
-    node.connections[0].say(refusal[-1:])
     assert world.result_of(late) == "new"
     world.pass_time(1)
     assert moves(world)

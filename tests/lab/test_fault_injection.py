@@ -5,6 +5,7 @@ import threading
 from typing import TYPE_CHECKING
 from unittest.mock import Mock
 
+from attrs import evolve
 from twisted.internet.defer import Deferred, succeed
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
@@ -16,9 +17,11 @@ from hraftd.lab.states import WireState
 from hraftd.raft.ready import Timing
 from hraftd.server.timers import TICK
 from tests.tools.servers import ServerGroup, set_command
+from tests.tools.virtual_cluster import VirtualCluster
 
 if TYPE_CHECKING:
     from collections.abc import Callable
+    from pathlib import Path
 
 
 class TestWires(SynchronousTestCase):
@@ -114,6 +117,22 @@ def test_round_trip_times_are_corrected_for_slow_motion() -> None:
     clock.advance(2.0)
     response.callback(None)
     assert round_trips.round_trip("b") == 0.1
+
+
+def test_instrumented_server_leads_and_reports_it(tmp_path: Path) -> None:
+    reports = Mock(Reports)
+    bench = Instrumentation(reports)
+
+    class Instrumented(VirtualCluster):
+        def _run(self, settings, reactor, system) -> None:
+            bench.connect(reactor)
+            new_server = bench.system().new_server
+            super()._run(settings, reactor, evolve(system, new_server=new_server))
+
+    cluster = Instrumented(tmp_path, "a")
+    cluster.boot()
+    cluster.kill("a")
+    assert "leader" in [it.kwargs["role"] for it in reports.send.call_args_list]
 
 
 def test_state_counts_down_to_the_handover_while_a_disk_hangs() -> None:

@@ -134,6 +134,16 @@ def test_clients_are_asked_only_while_a_certificate_exists(node: CertifiedNode) 
     assert node.connect(files).status("GET /status") == 401
 
 
+def test_clients_are_not_invited_to_compress_their_certificates(
+    node: CertifiedNode,
+) -> None:
+    """The node could not read such a certificate, and so not tolerate a foreign one."""
+    op_no_rx_certificate_compression = 1 << 34
+    node.issue("app")
+    options = node.security.current.certificates.http.options
+    assert options & op_no_rx_certificate_compression
+
+
 @pytest.mark.medium
 def test_certificate_works_under_both_names_of_a_node_with_http_pem(
     node: CertifiedNode,

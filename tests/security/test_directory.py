@@ -17,7 +17,7 @@ from hraftd.security import certificates
 from hraftd.security.access import for_administrator, for_user
 from hraftd.security.adoption import MARKER
 from hraftd.security.credentials import POLL_SECONDS, Credentials, NodeSecurity
-from hraftd.security.directory import make_directory, read_directory
+from hraftd.security.directory import make_directory, mark_users, read_directory
 from hraftd.security.edits import UserLines
 from hraftd.security.errors import SecurityError
 from hraftd.security.users import ANYONE
@@ -119,6 +119,28 @@ def test_users_file_keeps_its_owner_and_mode_when_edited(directory: Path) -> Non
     assert {one.name for one in directory.iterdir()} == {
         *("ca.pem", "ca.key", "admin.password", "users")
     }
+
+
+def test_file_that_has_changed_since_adoption_is_not_marked(directory: Path) -> None:
+    adopted = read_directory(directory).text("users")
+    add_user(directory, "late", ["read"])
+    with pytest.raises(SecurityError, match="users has changed"):
+        mark_users(directory, adopted)
+    assert [user.name for user in listed_users(directory)] == ["late"]
+
+
+def test_edit_that_a_node_would_reject_is_not_stored(directory: Path) -> None:
+    with pytest.raises(SecurityError, match="unknown role dev"):
+        add_user(directory, "app", ["role:dev"])
+    assert not listed_users(directory)
+
+
+def test_only_a_user_with_a_password_can_have_a_certificate() -> None:
+    users = UserLines("anyone - read\n")
+    with pytest.raises(SecurityError, match="unknown user app"):
+        users.check_certifiable("app")
+    with pytest.raises(SecurityError, match="anyone cannot have a certificate"):
+        users.add_certificate(ANYONE, b"")
 
 
 def test_new_anonymous_rights_replace_the_old_ones(directory: Path) -> None:
@@ -328,11 +350,12 @@ def test_node_renews_its_certificate_halfway_through_its_validity(
     node: NodeSecurity, monkeypatch: Any
 ) -> None:
     node.startService()
-    before = node.current.certificates.of_node
+    before = node.current
     assert poll(node) == []
     monkeypatch.setattr(certificates.Certificate, "is_old", True)
     poll(node)
-    assert node.current.certificates.of_node != before
+    assert node.current.certificates.of_node != before.certificates.of_node
+    assert node.current.users is before.users
 
 
 def test_certificate_issued_while_the_clock_is_ahead_is_valid_once_it_is_corrected(

@@ -49,13 +49,21 @@ def test_each_side_checks_the_names_of_the_other(
 
 
 @pytest.mark.skipif("_ssl" in sys.builtin_module_names, reason="OpenSSL is built in")
-@pytest.mark.parametrize("is_tested", [True, False])
+@pytest.mark.parametrize(
+    "untested",
+    [
+        None,
+        ("hraftd.security.authority_names._TESTED_VERSIONS", ()),
+        ("sys.implementation.name", "pypy"),
+        ("ssl.SSLContext.__module__", "truststore"),
+    ],
+)
 def test_request_for_a_certificate_names_the_authorities(
-    files: CertificateFiles, monkeypatch: pytest.MonkeyPatch, is_tested: bool
+    files: CertificateFiles, monkeypatch: pytest.MonkeyPatch, untested: tuple | None
 ) -> None:
-    """On a version of Python whose objects we have not checked, it names none."""
-    if not is_tested:
-        monkeypatch.setattr("hraftd.security.authority_names._TESTED_VERSIONS", ())
+    """With a Python or a wrapper whose objects we have not checked, it names none."""
+    if untested:
+        monkeypatch.setattr(*untested)
     # This version does not encrypt the request.
     own = OwnCertificates(files._replace(max_version=ssl.TLSVersion.TLSv1_2))
     hello, response = ssl.MemoryBIO(), ssl.MemoryBIO()
@@ -65,4 +73,4 @@ def test_request_for_a_certificate_names_the_authorities(
     ):
         with suppress(ssl.SSLWantReadError):
             side.do_handshake()
-    assert (b"the second authority" in response.read()) == is_tested
+    assert (b"the second authority" in response.read()) == (not untested)

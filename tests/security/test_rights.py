@@ -1,6 +1,6 @@
 """Roles, ``deny`` and ``admin``, and the evaluation of rights against a judge."""
 
-from itertools import product
+from itertools import pairwise, product
 from random import Random
 
 import pytest
@@ -9,6 +9,7 @@ from hraftd.node.etcd_api.rights import allows
 from hraftd.node.kv.etcd.layout import KEYS, name_of
 from hraftd.node.kv.etcd.leases import _end_of
 from hraftd.security.errors import SecurityError
+from hraftd.security.key_ranges import just_before
 from hraftd.security.roles import (
     listed_roles,
     members_of,
@@ -105,6 +106,25 @@ def test_ranges_and_leases_of_etcd_follow_the_judge(kinds):
                     )
                     found = allows(user, first, end, is_write=is_write)
                     assert found == expected, (rights, first, end)
+
+
+def test_range_that_begins_inside_a_denied_prefix_is_refused():
+    line = user_line("u", "x", ["read", f"deny:{KEYS}a"])
+    user = Users.parse(f"{line}\n", ()).find(b"Bearer x")
+    assert not allows(user, b"ab", b"d", is_write=False)
+    assert allows(user, b"b", b"d", is_write=False)
+
+
+def test_scope_without_deny_is_plain_prefixes_as_2_0_0_expects():
+    line = user_line("u", "x", [f"write:{KEYS}a", "write:other/"])
+    user = Users.parse(f"{line}\n", ()).find(b"Bearer x")
+    assert user.rights.scope(is_write=True) == (f"{KEYS}a",)
+
+
+def test_listing_after_the_text_just_before_a_key_begins_at_that_key():
+    keys = sorted(words("\0ab\ud7ff\ue000", 3))
+    for previous, key in pairwise(keys):
+        assert previous.encode() <= just_before(key).encode() < key.encode()
 
 
 @pytest.mark.parametrize(
@@ -209,6 +229,13 @@ def test_earlier_users_never_change_the_result_of_parsing():
         assert found == outcome(text, None)
         if isinstance(found, Users):
             earlier = found
+
+
+def test_unchanged_line_is_not_parsed_again():
+    text = user_line("u", "x", ["read"]) + "\n"
+    earlier = Users.parse(text, ())
+    later = Users.parse(f"{text}anyone - read\n", (), earlier)
+    assert later.find(b"Bearer x") is earlier.find(b"Bearer x")
 
 
 def test_roles_are_added_replaced_and_removed_in_place():

@@ -11,6 +11,7 @@ from pytest_twisted import ensureDeferred
 from twisted.internet import reactor
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IPushProducer
+from twisted.internet.task import Clock
 from twisted.internet.threads import deferToThread
 from zope.interface import implementer, providedBy
 from zope.interface.verify import verifyObject
@@ -19,7 +20,7 @@ from hraftd.security import contexts
 from hraftd.security.certificates import new_authority, new_certificate
 from hraftd.security.contexts import NODE_NAME
 from hraftd.security.tls import TlsLayer
-from tests.security.links import CA, CERTIFICATE, Server, Talk, pause
+from tests.security.links import CA, CERTIFICATE, Link, Server, Talk, pause
 
 
 async def connected() -> tuple[Server, Talk]:
@@ -127,6 +128,29 @@ async def test_no_data_passes_until_the_client_is_verified(is_admitted) -> None:
         await client.over.addTimeout(10, reactor)
         assert (server.made[0].heard, server.failures) == (b"", ["not you"])
     await server.close(client)
+
+
+@pytest.mark.parametrize("end", [None, "loseConnection", "connectionLost"])
+def test_connection_pauses_for_one_verdict_and_resumes_unless_it_has_ended(end) -> None:
+    talk, verdicts = Talk(), []
+
+    async def verify(*_):
+        verdicts.append(Deferred())
+        await verdicts[-1]
+
+    layer = TlsLayer(talk, contexts.for_http(CERTIFICATE), verify=verify)
+    context = contexts.for_clients(CA)
+    # In this version, the server has the last word of the handshake.
+    context.maximum_version = ssl.TLSVersion.TLSv1_2
+    link = Link(layer, context, "localhost", Clock())
+    link.send(b"early")
+    assert (link.transport.producerState, talk.heard) == ("paused", b"")
+    if end:
+        getattr(layer, end)()
+    [verdict] = verdicts
+    verdict.callback(None)
+    expected = ("paused", b"") if end else ("producing", b"early")
+    assert (link.transport.producerState, talk.heard) == expected
 
 
 @ensureDeferred
