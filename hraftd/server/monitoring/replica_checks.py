@@ -283,8 +283,8 @@ class ReplicaChecks:
         members = core.configuration.by_id
         voters = {voter.id for voter in core.configuration.voters}
         for silent in voters - current.reports.keys():
-            is_own = silent == core.server_id
-            if awaits_absent or is_own or core.check_leader().has_contact(silent):
+            # The leader stops waiting only after it has reported its own digest.
+            if awaits_absent or core.check_leader().has_contact(silent):
                 return ()
         outvoted = current.outvoted | ({core.server_id} if self.is_outvoted else set())
         reports = {
