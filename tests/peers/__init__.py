@@ -104,6 +104,7 @@ class FakeServer:
     decide: Callable[[LeaderRequest], Any] | None = None
     consensus: Any = None
     health: Any = None
+    voter_floors: Any = None
 
     def admit(
         self, cluster_id: str, sender: str, *, is_listed: bool = True

@@ -51,6 +51,8 @@ class AccountsTests(InboundTestCase):
         self.accounts.exist = True
         self.connect_links(late := Knowledge())
         assert (early.exist, late.exist) == (False, True)
+        # A server that is not part of a node has nobody to tell.
+        assert self.links(*servers(n2=12002)).is_linked("n2")
 
     def test_member_keeps_a_connection_from_before_the_first_user(self):
         caller = self.welcome()

@@ -1,6 +1,7 @@
 """Encoding and decoding of the Commands between servers."""
 
 import pytest
+from attrs import evolve
 from twisted.protocols import amp
 
 from hraftd.common.encoding.entries import CodecError, pack_entries
@@ -15,8 +16,8 @@ from hraftd.peers.commands import (
 from hraftd.peers.hello import Versions
 from hraftd.raft import messages
 from hraftd.raft.configuration import Configuration, Server
-from hraftd.raft.messages import Entry, NoOp
-from tests.peers import request_box, response_box
+from hraftd.raft.messages import Comparison, Entry, NoOp
+from tests.peers import append, request_box, response_box
 
 ENTRIES = (
     Entry(8, 3, b"x" * (1 << 20)),
@@ -153,3 +154,13 @@ def test_entries_sent_to_two_followers_are_encoded_once() -> None:
     assert entries.toString(first) is written
     assert entries.toString(second) == pack_entries(second)
     assert entries.toString(first) == written
+
+
+@pytest.mark.parametrize("halted", [(), ("n1", "n2")])
+def test_halted_members_travel_in_an_optional_argument(halted) -> None:
+    request = evolve(append(), comparison=Comparison(1, 7, None, True, halted))
+    box, read = request_box(request), RPCS[type(request)].question.read
+    assert (b"halted" in box) == bool(halted)
+    assert read(dict(box)) == request
+    del box[b"comparison"]
+    assert read(box).comparison is None

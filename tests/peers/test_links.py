@@ -1,27 +1,38 @@
 """Outgoing links to other servers: opening them, keeping them open, closing them."""
 
+from itertools import pairwise
+from random import Random
 from typing import Any
 
+import pytest
 from attrs import evolve
 from twisted.internet.address import IPv4Address, IPv6Address
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.interfaces import IResolutionReceiver
 from twisted.internet.protocol import Factory, Protocol
+from twisted.internet.task import Clock
 from twisted.logger import LogLevel
 from twisted.protocols import amp
 from zope.interface.verify import verifyObject
 
 from hraftd.common.releases import CURRENT, UNKNOWN
 from hraftd.errors import OutdatedServer
-from hraftd.interfaces import IFloorChecks, IPeers
+from hraftd.interfaces import IFloorChecks, IPeers, RemoveServer
 from hraftd.peers import hello, inbound
 from hraftd.peers.arguments import MAX_PACKED
 from hraftd.peers.boxes import MAX_FIRST_BOX
 from hraftd.peers.hello import Versions
-from hraftd.peers.link import CONNECT_SECONDS, HANDSHAKE_SECONDS
+from hraftd.peers.link import (
+    CONNECT_SECONDS,
+    FIRST_PAUSE,
+    HANDSHAKE_SECONDS,
+    LONGEST_PAUSE,
+    Link,
+)
 from hraftd.peers.links import NotConnected, PeerLinks, ProbeFailed
 from hraftd.raft.configuration import Server
 from hraftd.raft.messages import Call, RequestVoteResponse
+from hraftd.server.monitoring.stats import PeerTraffic
 from tests.peers import (
     CLUSTER,
     N2,
@@ -33,6 +44,7 @@ from tests.peers import (
     servers,
     vote,
 )
+from tests.peers.callers import Raw
 from tests.tools.network import LOCALHOST
 from tests.tools.peers import attach_links, build_links
 
@@ -152,6 +164,22 @@ class VersionTests(LinksTestCase):
         reason = f"n1 runs hraftd older than 2.0.0; {ADVICE}"
         assert f"refused n1 at 127.0.0.1: {reason}" in self.logged()
 
+    def test_peer_with_exactly_the_required_version_is_linked_and_served(self) -> None:
+        self.factory.versions = lambda: Versions(CURRENT.wire, CURRENT.wire)
+        links = self.links(*servers(n2=12002), versions=self.factory.versions)
+        self.assertNoResult(links.ask("n2", RemoveServer("n3"), 1))
+        self.network.settle()
+        assert self.raft_server.asked == [RemoveServer("n3")]
+
+    def test_hello_leaves_out_the_flags_that_are_not_set(self) -> None:
+        listener, links = Raw(), self.links()
+        self.network.sites[N2] = Factory.forProtocol(lambda: listener)
+        attach_links(links)
+        links.configure(CLUSTER, servers(n2=12002))
+        self.network.settle()
+        [box] = amp.parseString(listener.received)
+        assert not box.keys() & {b"accounts", b"unlisted"}
+
     def test_peers_that_lack_the_required_wire_version_are_refused(self) -> None:
         newer = CURRENT.wire + 1
         self.patch(hello, "RELEASES", {newer: "9.0.0"})
@@ -163,6 +191,7 @@ class VersionTests(LinksTestCase):
         links = self.links(*servers(n2=12002), versions=lambda: Versions(newer, newer))
         assert not links.is_linked("n2")
         assert self.logged() == [f"no connection to n2: n2 {reason}"]
+        assert not self.network.open_connections
         self.factory.versions = lambda: Versions(newer, newer)
         assert not self.links(*servers(n2=12002)).is_linked("n2")
         assert f"refused n1 at 127.0.0.1: n1 {reason}" in self.logged()
@@ -389,6 +418,13 @@ class ReconnectTests(LinksTestCase):
         links.skip_backoff("n2")
         self.network.settle()
         assert not links.is_linked("n2")
+
+    def test_node_is_told_of_each_link_that_opens(self) -> None:
+        links, connected = self.links(), []
+        attach_links(links, on_connect=connected.append)
+        links.configure(CLUSTER, servers(n2=12002, n3=12003))
+        self.network.settle()
+        assert connected == ["n2"]
 
     def test_server_reports_each_peer_that_connects(self) -> None:
         peers: list[str] = []
@@ -806,3 +842,30 @@ class NameTests(LinksTestCase):
         self.network.advance(60)
         assert 5 <= len(self.receivers) <= 7
         assert len(self.logged()) == 1
+
+
+@pytest.mark.parametrize("seconds", [0.6, 5.0])
+def test_time_of_a_failed_attempt_counts_towards_the_backoff(seconds: float) -> None:
+    """A node that starts without its data waits only that long for its cluster."""
+    clock, dialled = Clock(), []
+
+    def dial(_: Server) -> Deferred[Any]:
+        dialled.append(clock.seconds())
+        return Deferred().addTimeout(seconds, clock)
+
+    link = Link(
+        Server("n2", N2),
+        dial,
+        clock,
+        Random(1),
+        wants_tls=False,
+        on_connect=bool,
+        before_call=max,
+        traffic=PeerTraffic(),
+    )
+    link.startService()
+    while len(dialled) < 10:
+        clock.advance(clock.getDelayedCalls()[0].getTime() - clock.seconds())
+    first, *_, last = [after - before for before, after in pairwise(dialled)]
+    assert last == pytest.approx(max(LONGEST_PAUSE, seconds + FIRST_PAUSE))
+    assert first <= seconds + FIRST_PAUSE

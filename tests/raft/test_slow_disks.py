@@ -1,7 +1,7 @@
 """What the algorithm does when a disk is not much faster than its timeouts (5.6)."""
 
 from hraftd.raft.log import ENTRY_OVERHEAD
-from hraftd.raft.messages import AppendEntries, RequestVote
+from hraftd.raft.messages import AppendEntries, RequestVote, TimeoutNow
 from hraftd.raft.ready import Timing
 from hraftd.raft.roles import Follower
 from tests.raft.answers import accept, leading
@@ -51,6 +51,18 @@ def test_election_timer_is_paused_while_a_vote_is_being_saved() -> None:
     core.advance(saving)
     core.tick()
     assert core.ticks_to_election == left - 1
+
+
+def test_candidate_with_a_slow_disk_allows_its_voters_as_much_time_again() -> None:
+    core = server("b")
+    core.handle(AppendEntries(1, "a", 1, 1, (), 1))
+    save(core)
+    core.handle(TimeoutNow(core.current_term, "a"))
+    take(core)
+    left, usual = core.ticks_to_election, core.timing.election_timeout // 2
+    for ticks in range(1, 2 * usual):
+        core.tick()
+        assert core.ticks_to_election == left + max(ticks - usual, 0)
 
 
 def test_election_timeout_backs_off_exponentially_until_there_is_a_leader() -> None:

@@ -2,15 +2,21 @@
 
 from typing import TYPE_CHECKING
 
+from twisted.internet.testing import MemoryReactorClock
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.tools.servers import ServerGroup, set_command
+from hraftd.node.kv.store import KeyValueStore
+from hraftd.raft.configuration import Configuration
+from hraftd.raft.messages import Entry, HardState
+from hraftd.server.raft_server import RaftServer
+from hraftd.storage.memory_storage import MemoryStorage
+from tests.tools.peers import build_links
+from tests.tools.servers import ServerGroup, member, set_command
 
 if TYPE_CHECKING:
     from twisted.internet.defer import Deferred
 
     from hraftd.raft.configuration import Server
-    from hraftd.server.raft_server import RaftServer
 
 
 def cluster(names, **options):
@@ -20,6 +26,25 @@ def cluster(names, **options):
         group.join(name)
     group.ticks(5)
     return group
+
+
+def stored_cluster(names):
+    """Return the storage of a server that has only its cluster's first entry."""
+    storage = MemoryStorage()
+    storage.load()
+    members = Configuration(tuple(map(member, names)))
+    storage.save(HardState(1), [Entry(1, 1, members)], "id")
+    return storage
+
+
+def unconnected(storage=None, **options):
+    """Return server ``a``, unstarted and without a group, and its clock."""
+    clock = MemoryReactorClock()
+    # Nothing may depend on a clock that begins at 0.
+    clock.advance(1000)
+    storage = storage or MemoryStorage()
+    peers = build_links("a", clock)
+    return RaftServer("a", storage, KeyValueStore(), peers, clock, **options), clock
 
 
 def outcome(group, answer, ticks=400):

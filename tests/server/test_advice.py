@@ -1,14 +1,26 @@
 """The parts report facts, and the operator reads them together with the advice."""
 
 import pytest
+from attrs import evolve
 from msgspec.structs import replace
 
 from hraftd.common.spelling import NATIVE
 from hraftd.raft.errors import ConflictingHistory
 from hraftd.raft.messages import AppendEntries, Entry
 from hraftd.server.advice import advise, advise_client, advise_old_applicant
-from hraftd.server.problems import AlreadyVoter, OldDirectory, without_leader
-from tests.tools.servers import ServerGroup
+from hraftd.server.problems import (
+    AlreadyVoter,
+    DataSource,
+    ForeignPeer,
+    Forked,
+    KeptApart,
+    Moved,
+    OldDirectory,
+    Outvoted,
+    RecoveryChoices,
+    without_leader,
+)
+from tests.tools.servers import ServerGroup, member
 
 
 def test_refusal_of_a_conflicting_leader_says_to_keep_the_data() -> None:
@@ -66,6 +78,17 @@ VOTER = AlreadyVoter(
     me="c", target="a:1", is_raft_port=False, is_unstarted=False, leaderless_member=None
 )
 ETCD_VOTER = replace(VOTER, is_raft_port=True)
+MOVED = Moved(me="c", own_addresses=None, strangers=(), needs_consent=False)
+FOREIGN = ForeignPeer(me="c", ours="one", theirs="two", pending=None, left_out=None)
+FORKED = Forked(
+    me="c",
+    lacking=("a", "b"),
+    choices=RecoveryChoices(newest=DataSource("c", ()), rollback=None, silent=()),
+    serving=None,
+    others_lead=False,
+    is_listed=False,
+)
+OUTVOTED = Outvoted("c", (member("c"), evolve(member("a"), http="")), None)
 
 
 @pytest.mark.parametrize(
@@ -79,6 +102,28 @@ ETCD_VOTER = replace(VOTER, is_raft_port=True)
         (VOTER, {"is_raft_port": True}, "hraftd remove --endpoint CLIENT_URL c"),
         (VOTER, {"leaderless_member": "a"}, "needs a leader, and a has none"),
         (ETCD_VOTER, {"is_unstarted": True}, "--initial-cluster-state new"),
+        (replace(OLD, has_leader=True), {"has_leader": False}, "can elect a leader"),
+        (
+            MOVED,
+            {"own_addresses": ("x:1", "y:1")},
+            "c is at x:1, but the cluster has y:1",
+        ),
+        (MOVED, {"own_addresses": ("x:1", "")}, "has no address on record"),
+        (MOVED, {"strangers": (("a", "b"),)}, "'b' responds at the address of a"),
+        (MOVED, {"needs_consent": True}, "`etcdctl member update`"),
+        (FOREIGN, {"ours": None}, "c does not belong to a cluster"),
+        (KeptApart("a", "it waits", False), {"cause": None}, "its own data directory"),
+        (FORKED, {"lacking": ()}, "are missing on the last leader"),
+        (
+            OUTVOTED,
+            {"members": tuple(map(member, "abc"))},
+            "--endpoint a:11000,b:11000`",
+        ),
+        (
+            replace(OUTVOTED, members=(member("a"),)),
+            {"members": OUTVOTED.members},
+            "--endpoint ADDRESS_OF_ANOTHER_MEMBER",
+        ),
     ],
 )
 def test_advice_has_a_step_only_in_the_situation_for_it(problem, fact, phrase) -> None:

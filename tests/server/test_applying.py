@@ -7,6 +7,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from hraftd.errors import LeadershipLost
 from hraftd.interfaces import Applied, ReadConfirmation
+from hraftd.raft import outbox
 from hraftd.raft.outbox import MAX_COMMITTED
 from hraftd.server.snapshots.lifecycle import SnapshotPolicy
 from tests.server.journal import Journal
@@ -61,6 +62,7 @@ class LongCommandTests(SynchronousTestCase):
         self.group = ServerGroup(policy=policy, make_store=SlowJournal)
         self.server = self.group.first("a")
         self.journal = self.group.stores["a"]
+        self.clock = self.group.machines["a"].running.clock
 
     def propose(self, *commands: bytes) -> list[Deferred[Applied]]:
         answers = [self.server.propose(command) for command in commands]
@@ -94,10 +96,12 @@ class LongCommandTests(SynchronousTestCase):
         applied = self.server.until_applied(index)
         fresh = self.server.read_barrier(ReadConfirmation.MAJORITY)
         self.assertNoResult(applied)
+        assert not self.server.is_fresh()
         self.take_steps()
         self.successResultOf(answer)
         self.successResultOf(applied)
         self.successResultOf(fresh)
+        assert self.server.is_fresh()
 
     def test_snapshot_excludes_a_command_that_is_only_partly_applied(self) -> None:
         self.propose(b"before", b"long" * 300)
@@ -150,6 +154,55 @@ class LongCommandTests(SynchronousTestCase):
         results = [self.successResultOf(answer).result for answer in answers]
         assert results == list(range(1, len(answers) + 1))
 
+    @pytest.mark.medium
+    def test_hung_disk_fails_no_command_that_can_be_applied_without_it(self) -> None:
+        """Such a command is either saved and committed, or already in the queue."""
+        batch = 16
+        self.patch(outbox, "MAX_COMMITTED", batch)
+        for saved, unsaved in ([], [b"long"]), ([b"long", *[b"x"] * batch], [b"y"]):
+            self.setUp()
+            for name in "bc":
+                self.group.join(name)
+            self.journal.pace = 200
+            answers = self.propose(*saved)
+            self.group.disk("a").hold()
+            answers += self.propose(*unsaved)
+            awaited = answers[: len(saved) or None]
+            for other in answers[len(awaited) :]:
+                other.addErrback(lambda failure: failure.trap(LeadershipLost))
+            self.group.ticks(self.group.timing.election_timeout)
+            self.group.cut("a")
+            self.server.consensus.step_down()
+            self.server.wake()
+            self.group.until(lambda last=awaited[-1]: last.called)
+            for answer in awaited:
+                self.successResultOf(answer)
+
+    def test_postponed_command_is_retried_as_soon_as_a_long_command_ends(self) -> None:
+        [long] = self.propose(b"long" * 3)
+        attempts = []
+
+        def stamp(command: bytes) -> bytes | None:
+            attempts.append(command)
+            return None if self.server.health.is_in_long_command else command
+
+        self.server.admission.stamp_with(stamp)
+        answer = self.server.propose(b"later")
+        while not long.called:
+            self.server.wake()
+            self.group.turn()
+            self.take_steps(1)
+        self.successResultOf(answer)
+        assert attempts == [b"later"] * 2
+
+    def test_follower_does_not_lag_while_it_applies_a_long_command(self) -> None:
+        b = self.group.join("b")
+        self.group.ticks(5)
+        self.successResultOf(self.group.settled(b.take_snapshot()))
+        self.propose(b"long" * 100)
+        self.group.ticks(4)
+        assert (b.health.is_in_long_command, b.health.lag) == (True, 0)
+
     def test_snapshot_fails_the_commands_that_a_former_leader_still_applies(
         self,
     ) -> None:
@@ -175,21 +228,21 @@ class LongCommandTests(SynchronousTestCase):
         self.failureResultOf(answer, LeadershipLost)
         self.failureResultOf(behind, LeadershipLost)
         assert self.journal.given_up == 1
-        assert not self.group.clock.getDelayedCalls()
+        assert not self.clock.getDelayedCalls()
         assert not self.journal.applied
 
     def test_server_can_be_stopped_between_two_commands(self) -> None:
         before = self.server.propose(b"before")
         before.addCallback(lambda _: self.server.stopService())
-        [answer] = self.propose(b"long")
+        [answer] = self.propose(b"long" * 100)
         assert self.successResultOf(before) is None
         self.failureResultOf(answer, LeadershipLost)
         self.group.ticks(1)
-        assert not self.group.clock.getDelayedCalls()
+        assert not self.clock.getDelayedCalls()
 
     def test_failure_in_any_step_of_a_command_stops_the_server(self) -> None:
         [answer] = self.propose(b"long!")
         self.take_steps()
         self.failureResultOf(answer, LeadershipLost)
         assert self.group.failures == ["it cannot be applied"]
-        assert not self.group.clock.getDelayedCalls()
+        assert not self.clock.getDelayedCalls()

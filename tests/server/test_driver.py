@@ -1,12 +1,19 @@
-"""Errors that stop a server in mid-turn. Normal turns are tested in ``turn.txt``."""
+"""When turns are taken, and what ends them. Their order is tested in ``turn.txt``."""
+
+from unittest.mock import Mock
 
 import pytest
 from twisted.trial.unittest import SynchronousTestCase
 
-from hraftd.errors import LeadershipLost, Stopped
+from hraftd.common.tuning import Tuning
+from hraftd.errors import LeadershipLost, Stopped, TransferFailed
 from hraftd.interfaces import StorageError
+from hraftd.raft import outbox
 from hraftd.raft.consensus import ConsensusModule
-from tests.tools.servers import ServerGroup, set_command
+from hraftd.raft.ready import Timing
+from hraftd.server.timers import TICK
+from tests.server.groups import cluster, outcome, unconnected
+from tests.tools.servers import ServerGroup, member, set_command
 
 
 class SingleServerTests(SynchronousTestCase):
@@ -60,6 +67,37 @@ class SingleServerTests(SynchronousTestCase):
         self.group.turn()
         assert called == [1]
 
+    def test_stopping_runs_the_callbacks_that_wait_for_a_turn(self) -> None:
+        called = []
+        self.server.at_next_turn(lambda: called.append(1))
+        self.server.stopService()
+        assert called == [1]
+
+    def test_disk_is_not_blamed_for_the_time_spent_on_applying(self) -> None:
+        disk, seconds, applying = self.group.disk("a"), 0.3, 0.1
+        for _ in range(3):
+            disk.hold()
+            self.group.settled(self.server.propose(set_command("k", "v")))
+            self.group.clock.advance(seconds)
+            self.server.counts.apply.record(applying)
+            disk.release()
+        assert self.server.disk_seconds == pytest.approx(seconds - applying, abs=0.01)
+
+    def test_age_of_an_entry_includes_its_save(self) -> None:
+        ages, seconds = [], 0.3
+        answer = self.server.propose(set_command("k", "v"))
+        store = self.group.stores["a"]
+        apply = store.apply
+        store.apply = lambda *it: (
+            ages.append(self.server.age_of_applied()) or apply(*it)
+        )
+        self.group.disk("a").hold()
+        self.group.turn()
+        self.group.clock.advance(seconds)
+        self.group.disk("a").release()
+        self.successResultOf(answer)
+        assert ages == [pytest.approx(seconds, abs=0.01)]
+
     def test_synchronous_storage_error_stops_the_server(self) -> None:
 
         def refuse(*_: object, **__: object) -> None:
@@ -104,3 +142,105 @@ def test_transfer_ends_on_time_although_no_message_arrives() -> None:
     assert errors == []
     group.ticks(2)
     assert [error.type for error in errors] == [LeadershipLost]
+
+
+def test_turns_follow_each_other_exactly_until_all_is_applied(monkeypatch) -> None:
+    batch, turns = 16, []
+    monkeypatch.setattr(outbox, "MAX_COMMITTED", batch)
+    server, clock = unconnected(soon=turns.append)
+    server.bootstrap(member("a"))
+    server.startService()
+    for _ in range(2 * Timing().election_timeout):
+        while turns:
+            turns.pop()()
+        if server.is_established_leader:
+            break
+        clock.advance(TICK)
+    answers = [server.propose(set_command("k", "v")) for _ in range(3 * batch)]
+    while not answers[-1].called:
+        turns.pop()()
+    assert not turns
+
+
+@pytest.mark.parametrize("is_alive", [True, False])
+def test_long_election_timeout_does_not_prolong_a_transfer(is_alive: bool) -> None:
+    timing = Timing(election_timeout=100)
+    group = cluster("ab", timing=timing)
+    group.holds = lambda _: not is_alive
+    a = group.servers["a"]
+    result = outcome(group, a.transfer_leadership("b"), timing.election_timeout // 2)
+    assert a.leads != is_alive
+    assert result == a.status().term if is_alive else result.check(TransferFailed)
+
+
+def test_stopping_fails_a_transfer_and_the_commands_that_wait_for_it() -> None:
+    group, errors = cluster("ab"), []
+    a = group.leader()
+    group.holds = lambda _: True
+    for answer in (a.transfer_leadership("b"), a.propose(set_command("k", "v"))):
+        answer.addErrback(errors.append)
+    a.stopService()
+    assert [error.type for error in errors] == [TransferFailed, Stopped]
+
+
+@pytest.mark.parametrize(
+    ("options", "replay_weight", "is_postponed"),
+    [
+        ({}, 64, False),
+        ({}, 0, True),
+        ({"since": 1}, 64, True),
+        ({"users_revision": 1}, 64, True),
+    ],
+)
+def test_new_leader_postpones_a_command_whose_checks_need_the_earlier_entries(
+    options: dict[str, int], replay_weight: int, is_postponed: bool
+) -> None:
+    group = cluster("ab", tuning=Tuning(replay_weight=replay_weight))
+    b = group.servers["b"]
+    group.holds = lambda message: b.leads and message.sender == "a"
+    group.leader().transfer_leadership("b")
+    group.until(lambda: b.leads)
+    assert not b.is_established_leader
+    attempts, last = Mock(side_effect=bytes), b.consensus.log.last_index
+    b.admission.stamp_with(attempts)
+    answer = b.propose(set_command("k", "v"), **options)
+    b.wake()
+    group.turn()
+    assert (b.consensus.log.last_index == last) == is_postponed
+    group.holds = lambda _: False
+    group.deliver()
+    assert answer.result.index == last + 1
+    assert attempts.call_count == 1 + is_postponed
+
+
+def test_command_is_not_retried_while_a_transfer_lasts(monkeypatch) -> None:
+    """Each attempt would lengthen its chain of Deferreds."""
+    group = cluster("ab")
+    a = group.leader()
+    group.holds = lambda _: True
+    a.transfer_leadership("b")
+    a.propose(set_command("k", "v"))
+    attempts = Mock(return_value=None)
+    monkeypatch.setattr(type(a.admission), "stamped", attempts)
+    group.ticks(3)
+    assert not attempts.called
+
+
+def test_former_leader_with_a_hung_disk_fails_what_is_saved_but_not_committed() -> None:
+    group, errors = cluster("ab"), []
+    a = group.leader()
+    for name in "ba":
+        group.disk(name).hold()
+        group.settled(a.propose(set_command("k", name)).addErrback(errors.append))
+    group.until(lambda: not a.leads)
+    assert [error.type for error in errors] == [LeadershipLost] * 2
+
+
+def test_former_leader_fails_the_requests_that_it_could_not_commit() -> None:
+    group, errors = cluster("abc"), []
+    a = group.leader()
+    group.holds = lambda _: True
+    for answer in (a.propose(set_command("k", "v")), a.remove_server("c")):
+        answer.addErrback(errors.append)
+    group.until(lambda: not a.leads)
+    assert [error.type for error in errors] == [LeadershipLost] * 2

@@ -1,11 +1,16 @@
-"""How a server accounts for the last room on its disk, and who leads meanwhile."""
+"""How a server accounts for the last room on its disk, its age and its membership."""
 
 from math import inf
 
 import pytest
 
 from hraftd.raft.log import size_of
+from hraftd.raft.messages import AppendEntries
 from hraftd.server.health import COPIES_ON_DISK
+from hraftd.server.monitoring.status import Leaderless
+from hraftd.server.problems import MissedRecovery, Removed
+from hraftd.server.timers import TICK
+from tests.server.groups import stored_cluster, unconnected
 from tests.server.slow_disks import cluster, write
 from tests.tools.servers import set_command
 
@@ -59,3 +64,38 @@ def test_leader_with_a_full_disk_hands_over_only_to_a_member_with_room(
         group.ticks(10)
     assert group.leader().server_id == leader
     assert group.leader().status().term == term + transfers
+
+
+def test_removed_server_is_not_alone_in_the_cluster_that_it_has_left() -> None:
+    group = cluster("ab")
+    group.leader().remove_server("b")
+    group.until(lambda: not group.servers["b"].health.is_member)
+    assert [it.health.is_alone for it in group.servers.values()] == [True, False]
+
+
+@pytest.mark.parametrize("problem", [Removed("c", ()), MissedRecovery("c", "a", False)])
+def test_report_of_an_exclusion_counts_only_until_the_server_has_a_leader(
+    problem,
+) -> None:
+    group = cluster()
+    group.cut("c")
+    c = group.servers["c"]
+    group.until(lambda: c.status().leader is None)
+    c.health.record_leaderless(Leaderless.of(problem, c.advise))
+    assert (c.health.is_excluded, c.health.is_current_member) == (True, False)
+    group.heal()
+    while c.status().leader is None:
+        group.tick("a")
+    assert c.health.is_current_member
+    group.tick("c")
+    assert not c.health.is_excluded
+
+
+def test_staleness_counts_only_the_pauses_since_the_server_was_current() -> None:
+    server, clock = unconnected(stored_cluster("abc"))
+    server.startService()
+    for _ in range(2):
+        server.handle(AppendEntries(1, "b", 1, 1, (), 1))
+        clock.pump([0, TICK, TICK])
+        assert server.health.staleness == pytest.approx(2 * TICK, abs=1.5 * TICK)
+        clock.pump([10 * TICK, TICK])

@@ -104,7 +104,8 @@ def test_pending_member_waits_briefly_and_prefers_the_latest_recovery() -> None:
     snapshot = Snapshot(7, 3, MEMBERS, content.size, content.digest)
     storage.load()
     storage.save(HardState(3), [], PENDING, pieces=[Piece(0, data)], snapshot=snapshot)
-    server = RaftServer("me", storage, KeyValueStore(), build_links("me", clock), clock)
+    links = build_links("me", clock)
+    server = RaftServer("me", storage, KeyValueStore(), links, clock)
     server.startService()
     first, second = HISTORIES[1:3]
     refusals = []
@@ -116,9 +117,11 @@ def test_pending_member_waits_briefly_and_prefers_the_latest_recovery() -> None:
     clock.pump([TICK] * round(2 * LISTEN_SECONDS / TICK))
     assert [refusal.type for refusal in refusals] == [WrongCluster] * 3
     assert "waits for its data from source" in server.status().leaderless
+    assert not links.unanswered_bytes(), "it dials nobody so far"
     admitted = server.admit(second, "source")
     clock.pump([TICK] * round(1.2 * LISTEN_SECONDS / TICK))
     assert (admitted.result, storage.load().cluster_id) == (None, second)
+    assert links.unanswered_bytes().keys() == MEMBERS.by_id.keys() - {"me"}
 
 
 @pytest.mark.medium
@@ -141,3 +144,9 @@ def test_cluster_counts_as_imported_until_it_is_recovered(
     """An import derives the id from the data, whereas a founder draws it at random."""
     cluster = ClusterId.parse(f"{UUID(int=2**128 // 3, version=version)}{recovery}")
     assert cluster.is_imported == (version == 5 and not recovery)
+
+
+def test_server_admits_its_own_cluster_while_the_id_is_still_unsaved() -> None:
+    identity = ClusterIdentity("me", None, LOG)
+    identity.belong_to("id")
+    assert identity.join("id", "peer", has_log=True) is None

@@ -6,9 +6,11 @@ import pytest
 from twisted.trial.unittest import SynchronousTestCase
 
 from hraftd.interfaces import ReadConfirmation
-from hraftd.raft.messages import TimeoutNow
+from hraftd.raft.messages import RequestVote, TimeoutNow
 from hraftd.server.leadership.leases import LeasePolicy
+from hraftd.server.timers import TICK
 from hraftd.testing.testbed.peers import SimulatedPeers
+from tests.server.groups import stored_cluster, unconnected
 from tests.tools.servers import ServerGroup, set_command
 
 if TYPE_CHECKING:
@@ -167,3 +169,14 @@ def test_lease_survives_followers_with_slow_disks() -> None:
     group.ticks(5)
     assert written.called
     assert group.failures == []
+
+
+@pytest.mark.parametrize("ticks", [1, TIMEOUT + 1])
+def test_restarted_server_withholds_its_vote_while_a_lease_may_last(ticks: int) -> None:
+    server, clock = unconnected(stored_cluster("abc"))
+    responses = []
+    server.startService()
+    clock.pump([TICK] * ticks)
+    server.handle(RequestVote(2, "b", 1, 1)).addCallback(responses.append)
+    clock.advance(0)
+    assert [it.vote_granted for it in responses] == [ticks > TIMEOUT]

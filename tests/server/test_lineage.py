@@ -261,6 +261,7 @@ class WithdrawalTests(SynchronousTestCase):
         status = self.server.status()
         assert (status.leaderless, status.log.is_withdrawn) == (FORKED, True)
         assert self.server.health.is_outvoted
+        assert self.server.health.is_suspect
         self.failureResultOf(self.install_empty_snapshot(), ProtocolViolation)
         assert self.storage.load().entries == entries_of(OURS)
 
@@ -323,6 +324,12 @@ class WithdrawalTests(SynchronousTestCase):
         self.assert_withdrawn()
         self.follow("abbbc")
         self.assert_serves()
+
+    def test_floors_are_saved_when_the_server_stops(self) -> None:
+        floors = {"leader": Position(2, len(OURS))}
+        self.server.voter_floors.receive(floors, 2)
+        self.successResultOf(self.server.stopService())
+        assert self.storage.load().floors == floors
 
     def test_only_the_latest_terms_are_recorded(self) -> None:
         later = tuple(

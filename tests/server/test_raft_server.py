@@ -5,6 +5,7 @@ Its turns are tested in ``test_driver.py`` and ``turn.txt``.
 """
 
 import pytest
+from twisted.internet.defer import succeed
 from twisted.trial.unittest import SynchronousTestCase
 
 from hraftd.errors import (
@@ -14,9 +15,11 @@ from hraftd.errors import (
     UnreachableServer,
     WrongCluster,
 )
+from hraftd.interfaces import Applied
 from hraftd.raft.errors import ProtocolViolation
 from hraftd.raft.messages import AppendEntries, RequestVote
-from hraftd.server.raft_server import MAX_COMMAND_BYTES
+from hraftd.server.raft_server import MAX_COMMAND_BYTES, NOTICE_SECONDS
+from tests.server.groups import unconnected
 from tests.tools.servers import ServerGroup, member, set_command
 
 
@@ -45,6 +48,11 @@ class OneServerTests(SynchronousTestCase):
         self.patch(self.server._parts.proposals, "_max_size", 100)
         self.failureResultOf(self.server.propose(bytes(101)), Overloaded)
         self.server.propose(set_command("k", "v"))
+
+    def test_repeated_command_gets_the_outcome_of_its_earlier_attempt(self) -> None:
+        earlier = Applied(1, "done")
+        self.server.admission.admit_command = lambda *_: succeed(earlier)
+        assert self.successResultOf(self.server.propose(b"again")) == earlier
 
     def test_restarted_server_applies_its_log_once_it_is_reelected(self) -> None:
         self.server.propose(set_command("k", "v"))
@@ -180,3 +188,19 @@ class JoiningTests(SynchronousTestCase):
         self.successResultOf(two)
         self.failureResultOf(b.admit("three"), WrongCluster)
         assert b.cluster_id == "two"
+
+
+@pytest.mark.parametrize("is_founding", [True, False])
+@pytest.mark.parametrize("has_client_urls", [True, False])
+def test_founder_of_a_static_cluster_is_not_refused_before_its_cluster_is_noticed(
+    has_client_urls: bool, is_founding: bool
+) -> None:
+    server, clock = unconnected(has_client_urls=has_client_urls)
+    server.startService()
+    if is_founding:
+        server.health.take_part_in_founding()
+    refusals = []
+    server.admit("new").addErrback(refusals.append)
+    server.expect_cluster("new")
+    clock.advance(NOTICE_SECONDS)
+    assert (not refusals) == (has_client_urls and is_founding)

@@ -9,6 +9,7 @@ from twisted.logger import capturedLogs, formatEvent
 from hraftd.errors import SnapshotImpossible
 from hraftd.interfaces import Applied, ReadConfirmation
 from hraftd.raft.ready import Timing
+from hraftd.server.monitoring import slowness
 from hraftd.server.monitoring.slowness import RECOVERED_SECONDS
 from hraftd.server.timers import TICK
 from hraftd.storage.memory_storage import MemoryStorage
@@ -53,6 +54,21 @@ def test_writes_do_not_wait_for_the_leaders_slow_disk(logged) -> None:
     keep_writing(group, RECOVERED_SECONDS + 2)
     assert slow_parts(group.leader()) == []
     assert logged().count("the disk of a is no longer slow") == 1
+
+
+@pytest.mark.medium
+def test_former_leader_does_not_report_a_recovery_that_it_cannot_see(
+    logged, monkeypatch
+) -> None:
+    monkeypatch.setattr(slowness, "RECOVERED_SECONDS", 1)
+    group = cluster()
+    slow_down(group, "c", 0.3)
+    keep_writing(group, 2)
+    assert slow_parts(group.leader()) == [("slow_disk", "c")]
+    group.leader().transfer_leadership("c")
+    group.ticks(round(2.5 / TICK))
+    assert group.leader().server_id == "c"
+    assert "no longer slow" not in logged()
 
 
 def test_leader_reports_which_follower_has_a_slow_disk() -> None:
@@ -288,6 +304,7 @@ def test_a_follower_whose_disk_hangs_counts_as_failed(logged) -> None:
     keep_writing(group, 12)
     assert leader.status().failures_tolerated == 0
     assert slow_parts(leader) == [("hung_disk", "c")]
+    assert leader.status().slow[0].message.endswith("; writes are not delayed")
     assert follower.status().last_contact < 0.2
     assert follower.health.staleness > 5
     assert not follower._driver._held

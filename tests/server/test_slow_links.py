@@ -3,10 +3,12 @@
 from itertools import permutations
 
 import pytest
+from twisted.logger import capturedLogs, formatEvent
 
 from hraftd.interfaces import ReadConfirmation
 from hraftd.raft.messages import AppendEntries
 from hraftd.raft.ready import Timing
+from hraftd.server.monitoring import slowness
 from hraftd.server.snapshots.lifecycle import SnapshotPolicy
 from hraftd.server.timers import TICK
 from tests.server.slow_disks import cluster, slow_parts, write
@@ -91,7 +93,9 @@ def test_leader_steps_down_if_its_entries_reach_no_follower() -> None:
     write(group)
 
 
-def test_follower_reports_a_leader_that_it_cannot_connect_to() -> None:
+@pytest.mark.medium
+def test_follower_reports_a_leader_that_it_cannot_connect_to(monkeypatch) -> None:
+    monkeypatch.setattr(slowness, "RECOVERED_SECONDS", 2)
     group = cluster()
     group.machines["a"].elsewhere = "behind-a-firewall:1"
     for connection in list(group.network.connections):
@@ -100,6 +104,12 @@ def test_follower_reports_a_leader_that_it_cannot_connect_to() -> None:
     group.ticks(160)
     assert group.leader().status().term == 2
     assert slow_parts(group.servers["b"]) == [("one_way_link", "a")]
+    assert group.servers["b"].health.one_way_link.server_id == "a"
+    # A new leader is no sign that the link has recovered.
+    with capturedLogs() as events:
+        group.kill("a")
+        group.ticks(120)
+    assert not any("no longer slow" in formatEvent(event) for event in events)
 
 
 def test_dead_leader_is_not_reported_as_a_firewall_problem() -> None:

@@ -143,11 +143,12 @@ class FullDiskTests(SpaceTestCase):
         self.load(20)
         self.take()
         self.a.health.free_disk_bytes = 16 * VALUE_BYTES
+        self.a.health.record_disk_room(inf, inf, "buy a disk", can_shrink=False)
         self.delete(range(2))
         assert self.snapshots_after_a_while() == 0
         self.delete(range(2, 5))
         assert self.snapshots_after_a_while() == 1
-        assert self.logged("cannot take a snapshot") == 1
+        assert self.logged("cannot take a snapshot") == self.logged("buy a disk") == 1
         self.assert_no_log_is_left()
 
     def test_overwrites_cause_a_snapshot_only_when_it_frees_enough(self) -> None:

@@ -517,6 +517,8 @@ class FollowerTests(BehindTestCase):
         index = self.write()
         self.group.until(lambda: c.status().commit_index == index)
         assert c.status().last_applied < snapshot.last_index
+        self.group.ticks(3)
+        assert c.health.lag > 0
         disk.release()
         assert c.status().last_applied == index
 

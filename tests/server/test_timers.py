@@ -1,11 +1,19 @@
-"""When ticks fire, and how a server is notified after a pause."""
+"""When ticks fire, how a pause is reported, and when commits are announced."""
 
 from random import Random
+from types import SimpleNamespace
 
 import pytest
 from twisted.internet.task import Clock
 
-from hraftd.server.timers import MAX_PAUSES, TICK, TickAges, Ticker
+from hraftd.server.timers import (
+    ANNOUNCE_SECONDS,
+    MAX_PAUSES,
+    TICK,
+    Pacing,
+    TickAges,
+    Ticker,
+)
 
 #: A pause of this many ticks counts as long.
 LONGEST = 20
@@ -113,3 +121,38 @@ def test_no_tick_fires_after_the_ticker_is_stopped() -> None:
     ticked.run(1.5)
     assert ticked.ticks == at(1)
     assert not ticked.clock.getDelayedCalls()
+
+
+@pytest.mark.parametrize(
+    ("events", "announced"),
+    [
+        ("ac", 1),
+        # The next commit is announced at once only after a pause.
+        ("acac", 1),
+        ("acac.", 2),
+        ("ac..ac", 2),
+        ("...ac.ac", 1),
+        ("aca..ac", 1),
+        # Entries that are on their way will carry the commit index.
+        ("acaca.", 1),
+        ("aa1", 0),
+    ],
+)
+@pytest.mark.parametrize("leads", [True, False])
+def test_leader_announces_a_commit_unless_more_entries_are_likely(
+    events: str, announced: int, leads: bool
+) -> None:
+    """The events are an append, the commit of all or of 1 entry, and a short wait."""
+    clock, log = Clock(), SimpleNamespace(last_index=0)
+    core = SimpleNamespace(led_term=1 if leads else None, commit_index=0, log=log)
+    pacing = Pacing(core, clock, wake=lambda: None)
+    for event in events:
+        if event == ".":
+            clock.advance(ANNOUNCE_SECONDS)
+        elif event == "a":
+            log.last_index += 1
+            pacing.record_append()
+        else:
+            core.commit_index = log.last_index if event == "c" else int(event)
+            pacing.announce_later()
+    assert pacing.commit_to_announce == (announced if leads else 0)

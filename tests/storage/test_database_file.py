@@ -19,6 +19,7 @@ import hraftd.storage.database_file
 from hraftd.interfaces import PersistentState, StorageError
 from hraftd.raft.messages import Entry, HardState
 from hraftd.storage import log_table
+from hraftd.storage.copies import copy_database
 from hraftd.storage.database import Database
 from hraftd.storage.database_file import connect, is_in_use, run_transaction
 from hraftd.storage.wal_pairing import is_merged
@@ -66,6 +67,12 @@ class TestCreation:
         for name, mode in expected.items():
             assert stat.S_IMODE((tmp_path / name).stat().st_mode) == mode, name
         database.close()
+
+    @POSIX
+    def test_copy_of_a_database_is_private(self, tmp_path: Path) -> None:
+        reload(tmp_path / "data")
+        copy_database(tmp_path / "data", tmp_path)
+        assert stat.S_IMODE((tmp_path / FILE).stat().st_mode) == 0o600
 
     @POSIX
     def test_creating_a_database_syncs_its_directory_and_parents(
