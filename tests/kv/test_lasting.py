@@ -5,6 +5,7 @@ import itertools
 import tracemalloc
 from contextlib import nullcontext
 from random import Random
+from unittest.mock import patch
 
 import pytest
 from attrs import evolve
@@ -33,15 +34,19 @@ from hraftd.node.kv.commands import (
     Transaction,
 )
 from hraftd.node.kv.conditions import Exists
+from hraftd.node.kv.history import History
+from hraftd.node.kv.lasting import table
 from hraftd.node.kv.lasting.reading import (
     page_of_changes,
     page_of_values,
     write_id,
     writes_at,
 )
-from hraftd.node.kv.lasting.table import Change
-from hraftd.node.kv.records import extra_bytes_of
+from hraftd.node.kv.lasting.recording import Recording
+from hraftd.node.kv.lasting.table import Change, LastingHistory, may_concern
+from hraftd.node.kv.records import OrderedRecords, extra_bytes_of
 from hraftd.node.kv.scopes import Scope
+from hraftd.node.kv.state import StoreState
 from hraftd.node.kv.store import KeyValueStore
 from hraftd.node.web.undo_plans import undoable_write
 from hraftd.server.requests.refusals import Refusal
@@ -470,6 +475,7 @@ def erase(key):
         ([erase("a/other")], None),
         ([erase("a/gone")], "incomplete"),
         ([Set((("a/set", "v"),))], "'a/set' has changed"),
+        ([Set((("a/gone", "v"),)), Delete("a/gone")], "'a/gone' has changed"),
         # The history records none of these writes.
         ([Set((("a/gone", "v"),), 30)], "'a/gone' has changed"),
         ([Set((("a/brief", "v"),), 30)], "'a/brief' has changed"),
@@ -608,3 +614,62 @@ def test_long_erasure_takes_steps_and_shows_nothing_until_the_last():
         len(log.changes()) for _ in log.store.apply_in_steps(log.index + 1, erasure)
     ]
     assert (seen[:5], log.changes()) == ([10] * 5, [])
+
+
+@pytest.mark.parametrize(
+    "command",
+    [erase("a/0"), KeepHistory("a/", True, TIME), KeepHistory("a", False, TIME)],
+)
+def test_command_that_drops_few_changes_or_none_does_not_copy_the_table(command):
+    log = Log("a/", many_keys=1)
+    log.apply(Set(pairs("a/", 10)))
+    assert not [*log.store.lasting.after(log.index + 1, command)]
+
+
+@pytest.mark.parametrize(
+    ("command", "prefixes", "expected"),
+    [
+        (Delete("k"), [""], True),
+        (Delete("k"), ["x"], False),
+        (DeletePrefix("k"), [], False),
+        # Searching for that many prefixes would take too long.
+        (Delete("k"), ["x", "y"], True),
+    ],
+)
+def test_command_is_examined_unless_a_quick_search_rules_it_out(
+    monkeypatch, command, prefixes, expected
+):
+    encoded = encode_command(command)
+    monkeypatch.setattr(table, "_SEARCHED_BYTES", len(encoded))
+    assert may_concern(encoded, prefixes) == expected
+
+
+def spy(kind, name):
+    """Return a context manager that counts the calls of a method."""
+    return patch.object(kind, name, autospec=True, side_effect=getattr(kind, name))
+
+
+def test_usual_write_is_checked_for_gaps_once_however_many_keys_it_has():
+    log = Log("a/")
+    log.apply(Set(pairs("a/", 10)))
+    with spy(LastingHistory, "complete_after") as checks:
+        log.undo(log.index)
+    assert checks.call_count == 1
+
+
+@pytest.mark.parametrize(
+    ("prefix", "count", "walks", "pauses"),
+    [("b/", 8, 0, 0), ("a/", 4, 1, 4 // 2), ("a/", 8, 1, 8 // 4 + 8 // 2)],
+)
+def test_prefix_delete_walks_only_kept_keys_once_and_in_steps(
+    prefix, count, walks, pauses
+):
+    limits = SharedTuning(lasting_write_keys=8)
+    tuning = evolve(DEFAULT_TUNING, shared=limits, many_keys=4, step_keys=2)
+    state = StoreState(History(), tuning)
+    run_to_completion(state.lasting.after(1, KeepHistory("a/", True, TIME)))
+    state.write(2, Set(pairs(prefix, count)))
+    steps = Recording(state, 3, None).prepare(encode_command(DeletePrefix(prefix)))
+    with spy(OrderedRecords, "keys") as keys:
+        assert len([*steps]) == pauses
+    assert keys.call_count == walks

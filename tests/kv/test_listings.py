@@ -1,6 +1,7 @@
 """The pages at an index show the state at that index, whatever happens between them."""
 
 from collections import Counter
+from contextlib import nullcontext
 from random import Random
 
 import pytest
@@ -23,6 +24,7 @@ from hraftd.node.kv.listings import Listings
 from hraftd.node.kv.records import Mark
 from hraftd.node.kv.store import KeyValueStore
 from hraftd.node.kv.undo import Forgotten
+from tests.kv.stores import restore
 
 NAMES = [f"{folder}/{number:02}" for folder in "abc" for number in range(12)]
 
@@ -319,15 +321,16 @@ def test_abandoned_listings_are_bounded(limits):
     assert held(node) < 10 or "pinned_listings" in limits
 
 
-def test_replaced_key_keeps_its_deadline():
+@pytest.mark.parametrize(("now", "left"), [(2000, 3.0), (6000, 0.0)])
+def test_replaced_key_keeps_its_deadline(now, left):
     node = ListedStore()
     node.apply(Set((("a", ""),), 5000))
     node.apply(Set((("b", ""),)))
-    node.now = 2000
+    node.now = now
     node.apply(Delete("a"))
     node.apply(Set((("b", ""),), 9000))
     _, ttls = run_to_completion(node.listings.page(2, "", "", 9))
-    assert ttls == [3.0, None]
+    assert ttls == [left, None]
 
 
 def test_first_listing_after_a_snapshot_knows_that_state_but_no_earlier_one():
@@ -338,3 +341,76 @@ def test_first_listing_after_a_snapshot_knows_that_state_but_no_earlier_one():
     assert [key for key, _ in node.page(node.applied, "", "", 9).items] == ["a", "b"]
     with pytest.raises(Forgotten):
         node.page(node.applied - 1, "", "", 9)
+
+
+def push_out_slowly(node):
+    """Overflow the undo log while other listings keep the node's records current."""
+    for _ in range(5):
+        rewrite(node, ["elsewhere"], "x" * (node.store.tuning.undo_bytes // 3))
+        node.page(node.applied, "q/", "", 1)
+
+
+@pytest.mark.parametrize("other", [None, "older", "long"])
+def test_pin_serves_its_own_page_again_but_no_earlier_one(other):
+    node, names = filled(10, undo_bytes=2000, pinned_listings=2)
+    node.apply(None)
+    index = node.applied
+    node.page(index, "p/", names[4], 1)
+    if other == "older":
+        node.page(index - 1, "q/", "", 1)
+    elif other == "long":
+        for after in names[:5]:
+            node.page(index, "p", after, 1)
+    for name in names[2], names[7]:
+        node.apply(Delete(name))
+    push_out_slowly(node)
+    with pytest.raises(Forgotten):
+        node.page(index, "p/", "", 1000)
+    assert values(node, index, "p/", names[4]) == ["old"] * 5
+
+
+@pytest.mark.parametrize("undo_bytes", [2000, Tuning().undo_bytes])
+def test_long_delete_ends_a_listing_only_if_it_is_forgotten(undo_bytes):
+    node, names = filled(100, **SMALL | {"undo_bytes": undo_bytes})
+    node.apply(DeletePrefix("p/"))
+    with pytest.raises(Forgotten) if undo_bytes == 2000 else nullcontext():
+        assert node.page(node.applied - 1, "p/", "", 1000).keys == names
+
+
+def pauses(node, index, prefix):
+    return len([*node.listings.page(index, prefix, "", 1000)])
+
+
+def test_page_pauses_for_many_changes_since_its_index_but_not_for_earlier_ones():
+    node, names = filled(9, many_keys=3)
+    rewrite(node, names)
+    index = node.applied
+    assert [pauses(node, index, "p/") for _ in range(2)] == [0, 0]
+    rewrite(node, names)
+    assert pauses(node, index, "q/") == 2
+    rewrite(node, [f"q/{name}" for name in names])
+    assert pauses(node, index, "q/") == 3
+
+
+def test_page_leaves_out_skipped_keys_and_ends_if_the_state_is_replaced_meanwhile():
+    node, names = filled(6)
+    arguments = node.applied, "p/", "", 1000, {names[1]: names[3]}.get
+    assert node.page(*arguments).keys == [names[0], *names[4:]]
+    steps = node.listings.page(*arguments)
+    next(steps)
+    node.install_snapshot()
+    with pytest.raises(Forgotten):
+        next(steps)
+
+
+def test_listing_after_a_snapshot_does_not_see_the_records_of_the_former_state():
+    node, names = filled(2)
+    pieces = [*node.store.snapshot()]
+    rewrite(node, names[:1], "lost")
+    rewrite(node, names[:1], "lost too")
+    node.page(1, "p/", "", 9)
+    restore(node.store, pieces)
+    node.applied = 1
+    node.apply(None)
+    node.apply(Delete(names[1]))
+    assert values(node, 2, "p/", "") == ["old", "old"]

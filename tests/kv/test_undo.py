@@ -9,6 +9,7 @@ from hraftd.common.tuning import DEFAULT_TUNING, Tuning
 from hraftd.node.kv import undo
 from hraftd.node.kv.etcd.layout import CREATED, KEYS
 from hraftd.node.kv.history import History
+from hraftd.node.kv.records import INDEX_BYTES, record_of
 from hraftd.node.kv.undo import Forgotten, UndoLog
 
 NAME, RECORD = KEYS + "a", bytes(1000)
@@ -113,3 +114,63 @@ def test_entries_of_another_history_are_not_mistaken_for_new_ones():
     history.forget()
     history.complete_after(2)
     assert log.entries_between(2, 9) == []
+
+
+def test_snapshot_drops_an_unfinished_entry_from_the_backlog():
+    history, log = new_log(0)
+    log.save(1, {KEYS + letter: RECORD for letter in "abcd"}, {})
+    assert known(log, [1])
+    history.forget()
+    history.complete_after(5)
+    assert not known(log, [1])
+
+
+@pytest.mark.parametrize(
+    ("start", "later", "expected"),
+    [
+        (None, [6], {5: b"old", 6: b"new"}),
+        (None, [5], {5: b"new"}),
+        (2, [6], {5: None, 6: b"new"}),
+        (5, [6, 7], {5: b"old", 6: b"new", 7: b"new"}),
+    ],
+)
+def test_entry_outlasts_a_reset_only_if_it_precedes_the_new_state(
+    start, later, expected
+):
+    history, log = new_log(inf)
+    history.record(5, [NAME], [None])
+    log.save(5, {NAME: record_of(1, "old")}, {})
+    history.forget()
+    if start is not None:
+        history.complete_after(start)
+    for index in later:
+        log.save(index, {NAME: record_of(1, "new")}, {})
+    records = known(log, expected)
+    assert {index: it and it[INDEX_BYTES:] for index, it in records.items()} == expected
+    if start is not None:
+        assert log.complete_after() == start
+
+
+@pytest.mark.parametrize(
+    ("name", "deadlines", "fits"),
+    [(NAME, {}, True), (NAME + "a", {}, False), (NAME, {NAME: bytes(8)}, False)],
+)
+def test_names_and_deadlines_count_towards_the_size(name, deadlines, fits):
+    log = UndoLog(History(), Tuning(undo_bytes=SIZE))
+    log.save(1, {name: RECORD}, deadlines)
+    assert log.complete_after() == (0 if fits else 1)
+
+
+def test_etcd_change_in_an_entry_that_was_dropped_is_forgotten():
+    _, log = new_log(inf)
+    log.save(1, {"x": RECORD * 2 * ROOM}, {})
+    log.save(1, {NAME: RECORD}, {})
+    assert not known(log, [1])
+
+
+def test_key_had_no_record_before_the_entry_that_created_it():
+    _, log = new_log(inf)
+    log.save(1, {}, {})
+    log.save(2, {NAME: record_of(2, "set earlier in the same entry")}, {})
+    assert [log.record_before(index, NAME) for index in (1, 2, 3)] == [None] * 3
+    assert [entry.index for entry in log.entries_between(1, 3)] == [2]
