@@ -2,7 +2,7 @@
 
 import pytest
 
-from hraftd.common.environment import check_client_variables
+from hraftd.common.environment import check_client_variables, is_on
 
 
 def warnings(has_endpoints=False, **environment):
@@ -57,3 +57,14 @@ def test_singular_and_plural_endpoints_variables_must_agree():
     assert not warnings(has_endpoints=True, **both)
     assert not warnings(HRAFTD_TEST_STORE="c:3", **both)
     assert not warnings(HRAFTD_ENDPOINT="a:1", HRAFTD_ENDPOINTS='"a:1"')
+
+
+def test_switch_is_on_or_off_or_has_its_default():
+    def setting(value, default):
+        return is_on({"HRAFTD_TLS": value}, "HRAFTD_TLS", default=default)
+
+    for default in False, True:
+        settings = [setting(it, default) for it in ("On", "0", "")]
+        assert settings == [True, False, default]
+    with pytest.raises(ValueError, match="HRAFTD_TLS must be on or off"):
+        setting("maybe", default=True)

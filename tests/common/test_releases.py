@@ -26,3 +26,7 @@ def test_development_version_has_the_features_of_its_release() -> None:
 def test_refusal_repeats_only_the_numbers_of_a_release() -> None:
     message = unsupported_release("n2", "1.2.0\x1b[2J")
     assert message.startswith("n2 runs hraftd 1.2.0; upgrade it to 2.0.0 first")
+
+
+def test_refusal_of_an_unnamed_release_says_that_it_is_older() -> None:
+    assert unsupported_release("n2").startswith("n2 runs hraftd older than 2.0.0;")

@@ -45,3 +45,9 @@ def test_bcrypt_cost_is_raised_but_never_lowered(given, cost):
     node = EtcdNode(limits=Limits(min_bcrypt_cost=given))
     node.add_user("app")
     assert node.store.accounts.users["app"].password_hash.startswith(f"$2a$0{cost}$")
+
+
+@pytest.mark.parametrize(("count", "status"), [(3, 200), (4, 400)])
+def test_transaction_may_have_as_many_operations_as_the_limit(count, status):
+    node = EtcdNode(limits=Limits(max_operations=3))
+    assert node.call(None, "kv/txn", success=[READ] * count).code == status

@@ -104,6 +104,12 @@ class ForeignNameTests(WithNode):
         assert self.own("DELETE", path).code == 200
         assert self.own("GET", path).code == 404
 
+    def test_watch_shows_a_key_with_any_byte(self):
+        stream = self.watch(key=b64(b"\xff"))
+        self.ask("kv/put", **kv(b"\xff"))
+        [event] = results(stream)[-1]["events"]
+        assert event["kv"]["key"] == b64(b"\xff")
+
     def test_stored_lease_with_another_name_is_not_listed(self):
         self.apply(Set((("etcd/lease/x", "5"), ("etcd/lease/7", "5"))))
         assert self.response_to("lease/leases")["leases"] == [{"ID": "7"}]

@@ -34,6 +34,10 @@ class MaintenanceTests(WithNode):
         assert answer.body == b'{"health":"false","reason":"RAFT NO LEADER"}'
         assert cluster.ask("c", "GET", "/health?serializable=true").code == 200
 
+    def test_request_may_have_no_body(self):
+        answer = self.browser.start("POST", "/v3/maintenance/status")
+        assert self.successResultOf(answer).code == 200
+
     def test_there_are_no_alarms(self) -> None:
         disarm = {"action": "DEACTIVATE", "memberID": str(2**64 - 1), "alarm": 1}
         for fields in ({}, {"action": 0, "memberID": 0, "alarm": "NONE"}, disarm):

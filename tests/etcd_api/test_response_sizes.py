@@ -37,6 +37,8 @@ class EstimateTests(WithNode):
         self.fill()
         options = [{}, {"limit": 2}, {"count_only": True}]
         ranges = [span | option for span, option in product(SPANS, options)]
+        # The last key has the prefix that both ends share, but is not in the range.
+        ranges.append({"key": b64("k0"), "range_end": b64("k3")})
         for fields in *ranges, SPANS[1] | {"keys_only": True}:
             estimate, real = self.sizes_of(request_range=fields)
             assert estimate == pytest.approx(real, abs=MARGIN), fields

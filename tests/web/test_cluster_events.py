@@ -12,6 +12,7 @@ from hraftd.client.transport.connections import Connections
 from hraftd.node.gateway.timeline import KEPT, Timeline
 from hraftd.node.web.watching.leader_report import LeaderReport
 from hraftd.raft.configuration import Server
+from tests.etcd_api.auth import EtcdNode
 from tests.tools.site_cluster import SiteCluster
 from tests.web import OneNode
 from tests.web.secure import SECRET, SecureNodes
@@ -187,6 +188,7 @@ def test_slow_subscriber_skips_status_updates_but_gets_cluster_events(
     assert page.is_over
 
 
+@pytest.mark.medium
 def test_web_page_drops_the_leaders_report_once_there_is_no_leader(
     cluster: SiteCluster,
 ) -> None:
@@ -198,12 +200,17 @@ def test_web_page_drops_the_leaders_report_once_there_is_no_leader(
     assert last_of(page)["c"]["last"] is None
 
 
+@pytest.mark.medium
 def test_web_page_is_told_whether_the_cluster_has_users() -> None:
     def has_users(site: object, *headers: str) -> bool:
         return told(Stream(site, "/events", *headers))[-1]["hasUsers"]
 
     assert not has_users(OneNode(Clock()).site)
     assert has_users(SecureNodes(insecure_too=True).nodes[0].site)
+    node = EtcdNode()
+    node.enable()
+    page = node.open("GET /events", "", f"Authorization: {node.root}")
+    assert b'"hasUsers":true' in page.transport.value()
 
 
 def test_web_page_is_told_which_ranges_of_etcd_keys_its_user_may_read() -> None:

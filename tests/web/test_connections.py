@@ -7,8 +7,10 @@ from twisted.logger import globalLogPublisher
 from twisted.python.failure import Failure
 
 from hraftd.common.parsing import ReadLevel
+from hraftd.node.web.watching import watchers
 from tests.tools.sites import build_site
 from tests.web import OneNode
+from tests.web.streams import Stream
 
 LIMIT = 20
 
@@ -102,3 +104,10 @@ def test_watchers_may_use_at_most_three_quarters_of_the_connections() -> None:
     writer = crowd.connect()
     writer.channel.dataReceived(GET)
     assert writer.value().startswith(b"HTTP/1.1 404")
+
+
+def test_many_connections_do_not_raise_the_limit_on_watchers(monkeypatch) -> None:
+    monkeypatch.setattr(watchers, "MAX_WATCHERS", 1)
+    node = OneNode(Clock())
+    site = build_site(node.gateway, node.server, node.clock, max_connections=100)
+    assert [Stream(site).code for _ in range(2)] == [200, 503]

@@ -204,9 +204,11 @@ def test_lease_gives_no_access_to_denied_keys():
 
 
 def test_compaction_needs_all_keys_to_take_effect():
-    nodes = SecureNodes(dev=ETCD_DEV)
+    nodes = SecureNodes(dev=ETCD_DEV, app="write:etcd/")
     assert call(nodes, "dev", "kv/compaction", revision=1).code == 200
     assert nodes.ask("GET /key/etcd/compacted", "admin").code == 404
+    assert call(nodes, "app", "kv/compaction", revision=1).code == 200
+    assert nodes.ask("GET /key/etcd/compacted", "admin").code == 200
 
 
 def test_operator_may_do_what_the_administrator_may():

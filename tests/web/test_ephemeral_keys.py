@@ -1,11 +1,19 @@
 """The header ``Hraftd-Ephemeral`` marks keys as soon as the cluster allows it."""
 
+from types import SimpleNamespace
+
 import pytest
 
 from hraftd.common.releases import CURRENT, UNKNOWN
+from hraftd.errors import Overloaded
+from hraftd.node.gateway.writes.version_gate import VersionGate
 from hraftd.node.gateway.writes.version_upgrade import VersionUpgrade
+from hraftd.node.kv.codec import decode_command
+from hraftd.node.kv.commands import Transaction
+from hraftd.node.kv.store import KeyValueStore
 from tests.tools.site_cluster import SiteCluster
 from tests.tools.virtual_cluster import cluster
+from tests.web import ScriptedServer, ask
 
 __all__ = ["cluster"]
 
@@ -56,3 +64,15 @@ def test_reads_and_listings_name_the_mark():
     for key, mark in marks.items():
         headers = cluster.ask("b", "GET", f"/key/{key}").headers
         assert headers.get("Hraftd-Ephemeral") == mark
+
+
+@pytest.mark.parametrize(("peers", "is_left_out"), [(UNKNOWN, True), (CURRENT, False)])
+def test_mark_is_left_out_only_for_an_outdated_member(peers, is_left_out):
+    """Any other refusal does not lead to a second attempt."""
+    store, server = KeyValueStore(), ScriptedServer(outcome=Overloaded("busy"))
+    server.consensus = SimpleNamespace(has_unstarted_voters=False)
+    gate = VersionGate(server, store, lambda _: peers)
+    answer = ask(server, ("PUT", "/key/k?ttl=60", b"v", LOCK), store, gate=gate)
+    assert answer.code == 503
+    commands = [decode_command(command) for command, _ in server.proposed]
+    assert [type(it) is Transaction for it in commands] == [is_left_out]

@@ -7,10 +7,10 @@ from attrs import evolve
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
-from hraftd.interfaces import ReadConfirmation
+from hraftd.interfaces import Applied, ReadConfirmation
 from hraftd.node.gateway.limits import Limits
 from hraftd.node.gateway.reads import ReadLevel
-from hraftd.node.kv.codec import encode_command
+from hraftd.node.kv.codec import decode_command, encode_command
 from hraftd.node.kv.commands import Set
 from hraftd.node.kv.store import KeyValueStore
 from hraftd.raft.configuration import Configuration, Suffrage
@@ -195,3 +195,10 @@ class FullDiskTests(OneNodeTestCase):
         self.node.server.health.free_disk_bytes = 0
         self.clock.pump([0.025] * 4)
         assert "filled up" in self.failureResultOf(taking).getErrorMessage()
+
+
+def test_unconditional_put_is_logged_without_a_transaction() -> None:
+    server = ScriptedServer(outcome=Applied(42, None))
+    assert ask(server, ("PUT", "/key/a", b"v")).code == 200
+    [(command, _)] = server.proposed
+    assert decode_command(command) == Set((("a", "v"),))

@@ -341,6 +341,7 @@ def test_retry_withholds_only_the_values_that_are_erased_and_replaced():
     new = dict.fromkeys(["x/replaced", "other", "x/new"], "new")
     nodes.ask("POST /key", "admin", json.dumps(new))
     assert nodes.ask("DELETE /history?prefix=x/", "admin").code == 200
+    assert nodes.ask("DELETE /key/other", "admin").code == 200
     del expected["results"][0]["value"]
     assert nodes.ask(*reading).json == expected
     assert nodes.ask(f"GET /key?prefix=x/&at={index}", "admin").code == 410

@@ -11,11 +11,12 @@ from twisted.internet.task import Clock
 
 from hraftd import __version__
 from hraftd.node.kv.store import KeyValueStore
+from hraftd.node.web.context import Urls
 from hraftd.node.web.monitoring.metrics import ROLES, histogram
 from hraftd.server.monitoring.stats import Durations
 from tests.project.pages import literals, text_of
 from tests.tools.sites import build_gateway, build_site
-from tests.web import FakeReplicaChecks, ScriptedServer
+from tests.web import FakeReplicaChecks, OneNode, ScriptedServer
 from tests.web.monitoring import families, our_families, served
 from tests.web.secure import SecureNodes
 
@@ -93,6 +94,15 @@ def test_security_is_outdated_if_its_files_are_unreadable_or_differ(
     expected = float(bool(load_error) or is_file_outdated)
     assert f"hraftd_security_outdated {expected}" in lines
     assert "hraftd_insecure_requests_total 0.0" in lines
+
+
+def test_certificate_that_a_node_has_signed_itself_reports_its_expiry() -> None:
+    node = OneNode(Clock())
+    urls = Urls("https", "http", self_signed=SimpleNamespace(seconds_left=60))
+    site = build_site(node.gateway, node.server, node.clock, urls=urls)
+    assert (
+        b"\nhraftd_certificate_expires_seconds 60.0" in site.metrics.exposition("")[1]
+    )
 
 
 def test_histogram_bounds_are_ascending_and_end_with_infinity() -> None:

@@ -658,3 +658,18 @@ def test_idempotency_keys_are_scoped_per_user() -> None:
     assert put("one", "1").body == first.body
     assert put("two", "3").code == 422
     assert nodes.ask("GET /key/x", "one").json == {"x": "2"}
+
+
+def test_retry_finds_an_idempotency_key_that_was_stored_without_a_user() -> None:
+    """Data from before wire version 3 has such keys, like that of an open cluster."""
+    nodes = SecureNodes(insecure_too=True, app="write")
+
+    def put(user: str | None, value: str, key: str) -> Answer:
+        return nodes.ask("PUT /key/x", user, value, f"Idempotency-Key: {key}")
+
+    assert put(None, "1", "old").body == put("app", "1", "old").body
+    assert put("app", "2", "old").code == 200
+    # The user's own key comes first.
+    own = put("app", "3", "both")
+    assert put(None, "3", "both").body != own.body
+    assert put("app", "3", "both").body == own.body

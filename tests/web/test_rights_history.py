@@ -274,6 +274,43 @@ def test_earlier_revision_of_etcd_counts_as_compacted():
             assert ("has been compacted" in sent) != is_shown
 
 
+def test_new_user_may_read_the_present_revision_by_any_name():
+    etcd = Etcd()
+    for method in "kv/range", "maintenance/hashkv":
+        for revision in 0, -1:
+            sent = etcd.call("u", f"POST /v3/{method}", key=b64("k"), revision=revision)
+            assert sent.startswith("HTTP/1.1 200")
+
+
+def test_watch_of_etcd_hides_what_the_last_write_before_a_right_has_replaced():
+    """The administrator's watch of the same key has just been sent that value."""
+    etcd = Etcd()
+    etcd.nodes.directory.change(u="")
+    revision = etcd.put("latest")
+    etcd.nodes.directory.change(u="read")
+    assert b64("public") in etcd.watch(revision, "admin")
+    sent = etcd.watch(revision)
+    assert b64("latest") in sent
+    assert b64("public") not in sent
+
+
+def test_watch_of_etcd_from_before_a_right_says_where_it_could_start():
+    etcd = Etcd()
+    etcd.nodes.directory.change(u="")
+    etcd.call("admin", "POST /v3/kv/put", **kv("k1"))
+    first = etcd.put("public") - 1
+    etcd.call("admin", "POST /v3/kv/put", **kv("k2"))
+    latest = etcd.put("latest")
+    etcd.call("admin", "PUT /key/own")
+    etcd.nodes.directory.change(u="read")
+    fields = {"key": b64("k1"), "range_end": b64("l"), "start_revision": first}
+    sent = etcd.call("u", "POST /v3/watch", create_request=fields)
+    # The client has read the first revision, whose value is still current.
+    assert b64("k1") in sent
+    assert b64("k2") not in sent
+    assert f'"compact_revision":"{latest + 1}"' in sent
+
+
 def test_watch_of_etcd_starts_at_the_revision_that_a_new_user_has_read():
     etcd = Etcd()
     etcd.put("later")

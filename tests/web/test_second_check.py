@@ -129,6 +129,28 @@ def test_lagging_node_catches_up_before_it_denies_the_keys_in_a_body(cluster):
     assert cluster.wait(pending).code == 200
 
 
+def test_isolated_node_does_not_deny_the_keys_in_an_etcd_request(cluster):
+    cluster.write_file(users_with("write:etcd/key/other"))
+    cluster.isolate("c")
+    body = json.dumps(kv("k")).encode()
+    assert cluster.call("c", "POST /v3/kv/put", "u", body).code == 503
+    client = Client(cluster.node("c"))
+    call = client.put(b"k", authorization=headers_of("u")["Authorization"])
+    cluster.group.until(lambda: client.settle() or call.status, 800)
+    assert call.status[0] == Code.UNAVAILABLE
+
+
+def test_isolated_node_shows_no_earlier_revision_to_a_user_with_a_new_right(cluster):
+    cluster.call("a", "POST /v3/kv/put", "admin", json.dumps(kv("k")).encode())
+    cluster.isolate("c")
+    cluster.write_file(users_with("read:etcd/key/other"))
+    cluster.write_file(users_with("read"))
+    for revision, code in (0, 200), (1, 503):
+        fields = {"key": b64("k"), "serializable": True, "revision": revision}
+        sent = "POST /v3/kv/range", "u", json.dumps(fields).encode()
+        assert cluster.call("c", *sent).code == code
+
+
 def test_user_whom_the_nodes_file_has_removed_is_told_to_try_elsewhere(cluster):
     cluster.set_users(USERS)
     token = cluster.call("c", *login("u", f"u{SECRET}")).json["token"]
@@ -181,3 +203,16 @@ def test_watch_that_waits_for_the_date_of_its_right_is_not_cut_off(cluster):
     assert not connection.send(request("GET /watch", "u"))
     cluster.write_file(users_with("write"))
     assert not connection.transport.disconnecting
+
+
+def test_grpc_lookup_that_waits_is_not_served_to_a_user_who_was_removed(cluster):
+    cluster.set_users(USERS)
+    cluster.group.cut("c")
+    cluster.set_users(OTHERS, waits=False)
+    cluster.put("etcd/key/k", "secret")
+    client = Client(cluster.node("c"))
+    call = range_call(client, "u")
+    cluster.group.heal()
+    cluster.group.until(lambda: client.settle() or call.status)
+    assert call.status[0] != Code.OK
+    assert not call.data

@@ -97,6 +97,7 @@ def test_100_continue_is_sent_by_a_node_that_will_handle_or_forward_the_upload(
     [
         (b"PUT /key/a?tll=1", b"X: x", 400),
         (b"PUT /key/a?ttl=soon", b"X: x", 400),
+        (b"POST /restore?allow_other_cluster=maybe", b"X: x", 400),
         (b"PUT /key/%ff", b"X: x", 400),
         (b"PUT /key/a", b'If-None-Match: "*"', 400),
         (b"PUT /key/a", b"Idempotency-Key: a b", 400),

@@ -1,20 +1,28 @@
 """Simultaneous changes to the users, and what users cost other requests."""
 
 import json
+from types import SimpleNamespace
 from unittest.mock import patch
 
 import pytest
 from twisted.internet.defer import Deferred
+from twisted.internet.task import Clock
 
 from hraftd.common.overload import write_queue
 from hraftd.common.steps import run_in_steps
 from hraftd.node.etcd_api.auth.changes import _QUEUE_SECONDS
 from hraftd.node.etcd_api.execution import EtcdRequests
+from hraftd.node.kv.accounts import Accounts
+from hraftd.node.kv.codec import encode_command
+from hraftd.node.kv.commands import SetAccounts
+from hraftd.node.member_queries import MemberQueries
 from hraftd.node.web.root import Root
 from tests.etcd_api import kv
 from tests.etcd_api.auth import EtcdNode
 from tests.etcd_api.grpc import Client, message
-from tests.web import received
+from tests.tools.servers import member
+from tests.tools.site_cluster import SiteCluster
+from tests.web import OneNode, received
 from tests.web.secure import Connection, request
 
 
@@ -82,6 +90,35 @@ def test_enabling_is_refused_until_this_node_has_saved_the_users() -> None:
     assert f"{node.server.server_id} may not know" in refusal.json["message"]
     disk.callback(None)
     node.manage("enable")
+
+
+@pytest.mark.medium
+def test_enabling_names_each_member_that_has_not_confirmed_the_users(
+    monkeypatch,
+) -> None:
+    async def statuses_of(_: object, addresses: object) -> list[SimpleNamespace]:
+        return [
+            SimpleNamespace(me=member("b"), etcd_auth=None),
+            SimpleNamespace(me=member("stranger"), etcd_auth="disabled"),
+        ]
+
+    monkeypatch.setattr(MemberQueries, "statuses_of", statuses_of)
+    cluster = SiteCluster()
+    cluster.group.servers["a"].propose(encode_command(SetAccounts(Accounts(2))))
+    cluster.group.ticks(8)
+    for method, fields in (
+        ("user/add", {"name": "root", "options": {"no_password": True}}),
+        ("user/grant", {"user": "root", "role": "root"}),
+        ("enable", {}),
+    ):
+        body = json.dumps(fields).encode()
+        answer = cluster.ask("a", "POST", f"/v3/auth/{method}", body)
+    assert "because b, c may not know" in answer.json["message"]
+
+
+def test_node_without_etcds_flags_does_not_add_the_first_user() -> None:
+    adding = request("POST /v3/auth/role/add", None, '{"name": "r"}')
+    assert Connection(OneNode(Clock())).send(adding).startswith(b"HTTP/1.1 501")
 
 
 def test_fast_path_serves_a_token_until_it_ends() -> None:

@@ -120,6 +120,34 @@ def test_concurrent_first_logins_all_get_valid_tokens() -> None:
     assert node.server.last_applied == before + 1
 
 
+def test_login_is_refused_until_authentication_is_enabled() -> None:
+    node = EtcdNode()
+    for name in "root", "app":
+        answer = node.call(None, "auth/authenticate", name=name, password=name + SUFFIX)
+        assert answer.json["message"] == "etcdserver: authentication is not enabled"
+        node.add_user(name)
+
+
+def test_login_gets_a_valid_token_although_the_key_is_discarded_meanwhile() -> None:
+    node = EtcdNode()
+    node.add_user("app", ("READ", "k", ""))
+    node.enable()
+    body = json.dumps({"name": "app", "password": "app" + SUFFIX})
+    login = Connection(node)
+    login.channel.dataReceived(request("POST /v3/auth/authenticate", None, body))
+    revoke = request(
+        "POST /v3/auth/tokens/revoke", None, "{}", f"Authorization: {node.root}"
+    )
+    Connection(node).channel.dataReceived(revoke)
+    # No time passes, so the password is still being hashed.
+    node.clock.pump([0] * 5)
+    assert not node.store.accounts.token_key
+    node.clock.pump([0.025] * 8)
+    [answer] = received(login.transport.value())
+    assert node.store.accounts.token_key
+    assert read(node, answer.json["token"]) == 200
+
+
 def test_only_root_replaces_the_key_and_needs_no_password() -> None:
     node = EtcdNode()
     node.add_user("app", ("READ", "k", ""))

@@ -8,7 +8,13 @@ from h2.settings import SettingCodes
 
 from hraftd.node.etcd_api.grpc import connection
 from hraftd.node.etcd_api.grpc.headers import encode
-from hraftd.node.etcd_api.grpc.http2 import WINDOW_BYTES, Http2, Http2Error, Reason
+from hraftd.node.etcd_api.grpc.http2 import (
+    FRAME_BYTES,
+    WINDOW_BYTES,
+    Http2,
+    Http2Error,
+    Reason,
+)
 from tests.etcd_api.grpc import Client, WithClient, framed, message
 from tests.etcd_api.grpc.frames import (
     DATA,
@@ -29,6 +35,7 @@ from tests.etcd_api.grpc.frames import (
     WHOLE,
     WINDOW,
     frame,
+    frames_in,
     setting,
 )
 from tests.tools.grpc_codes import Code
@@ -55,6 +62,57 @@ def test_request_may_be_padded_continued_and_split_anywhere():
         http2 = Http2(9)
         pieces = (data[at : at + size] for at in range(0, len(data), size))
         assert [part for it in pieces for part in http2.receive(it).parts] == expected
+
+
+def test_input_is_taken_in_steps_that_end_between_frames():
+    """The caller passes the rest again, even if a frame began in earlier input."""
+    ping = frame(PING, 0, 0, bytes(8))
+    http2 = with_a_stream()
+    http2.receive(ping[:5])
+    rest, counts = (5 * ping)[5:], []
+    while rest:
+        taken = http2.receive(rest, 2 * len(ping))
+        rest = rest[taken.size :]
+        counts.append(taken.control_frames)
+    assert counts == [2, 2, 1]
+
+
+@pytest.mark.parametrize(
+    ("kind", "size", "count"),
+    [(DATA, 1, 100), (DATA, 32, 25), (DATA, 6400, 8), (99, 6400, 1)],
+)
+def test_only_a_large_data_frame_counts_for_less_than_its_size(kind, size, count):
+    """Beyond its first 32 bytes, data costs a step about one part in 64."""
+    one = frame(kind, 0, 3, bytes(size))
+    assert with_a_stream().receive(101 * one, 1000).size == count * len(one)
+
+
+def with_a_request(*frames: bytes) -> Http2:
+    """Return a connection that has received these frames after a whole request."""
+    http2 = with_a_stream()
+    http2.receive(frame(DATA, END, 3) + b"".join(frames))
+    http2.take_output()
+    return http2
+
+
+@pytest.mark.parametrize(
+    ("initial", "credit", "room"), [(10, 0, 10), (10, 5, 15), (MOST - 1, 0, 65_535)]
+)
+def test_whole_response_must_fit_into_both_windows(initial, credit, room):
+    frames = [setting(SettingCodes.INITIAL_WINDOW_SIZE, initial)]
+    if credit:
+        frames.append(frame(WINDOW, 0, 3, credit.to_bytes(4)))
+    http2 = with_a_request(*frames)
+    assert not http2.respond(3, b"", bytes(room + 1), b"")
+    assert http2.respond(3, b"", bytes(room), b"")
+
+
+def test_whole_response_needs_a_whole_request_and_takes_no_empty_frame():
+    assert not with_a_stream().respond(3, b"", b"", b"")
+    http2 = with_a_request()
+    assert http2.respond(3, b"", bytes(FRAME_BYTES), b"")
+    kinds = [it.kind for it in frames_in(http2.take_output())]
+    assert kinds == [HEADERS, DATA, HEADERS]
 
 
 BROKEN = {

@@ -4,6 +4,7 @@ from random import Random
 
 import pytest
 
+from hraftd.node.etcd_api.grpc import leaders
 from tests.etcd_api.grpc import (
     ELECTION,
     LOCK,
@@ -140,6 +141,16 @@ class LockTests(WithClient):
         assert [parse(it[RESULT][0])[VALUE][0] for it in observer.messages] == values
         current = self.client.call(f"{ELECTION}/Leader", message((1, b"q"))).response
         assert current[RESULT] == observer.messages[-1][RESULT]
+
+    def test_observer_that_requires_a_leader_ends_without_one(self):
+        name = message((1, b"q"))
+        strict = self.client.call(f"{ELECTION}/Observe", name, hasleader="true")
+        lenient = self.client.call(f"{ELECTION}/Observe", name)
+        self.patch(leaders.LeaderRequirement, "_knows_leader", False)
+        self.node.server.consensus.step_down()
+        self.client.wait(2 * leaders.GRACE_SECONDS)
+        no_leader = Code.UNAVAILABLE, "etcdserver: no leader"
+        assert (strict.status, lenient.status) == (no_leader, None)
 
     def test_rights_apply_to_every_call_and_to_open_ones(self):
         nodes = SecureNodes(

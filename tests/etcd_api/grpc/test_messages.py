@@ -2,6 +2,7 @@
 
 import pytest
 
+from hraftd.common.steps import run_to_completion
 from hraftd.node.etcd_api.grpc import messages
 from hraftd.node.etcd_api.protobuf import CLASSES
 from hraftd.server.requests.refusals import Refusal
@@ -42,6 +43,7 @@ def test_long_request_pauses_by_its_parts_and_not_by_the_size_of_its_values() ->
 
     assert pauses(puts(100, 2000)) <= 3
     assert pauses(puts(5000, 0)) >= len(puts(5000, 0)) // messages.SLICE_BYTES - 1
+    assert pauses(puts(10, 2 * messages.SLICE_BYTES)) >= 10
     unknown_fields = message((15, 1)) * 10 * messages.SLICE_BYTES
     assert pauses(unknown_fields) >= len(unknown_fields) // messages.SLICE_BYTES - 1
 
@@ -51,3 +53,10 @@ def test_header_is_what_the_protobuf_library_reads(number: int) -> None:
     header = 2**64 - 1, number, number, number // 2
     it = CLASSES["HeaderResponse"].FromString(messages.encode_header(header)).header
     assert (it.cluster_id, it.member_id, it.revision, it.raft_term) == header
+
+
+def test_long_request_may_have_unknown_fields_with_two_byte_tags() -> None:
+    value = bytes(2 * messages.SLICE_BYTES)
+    data = message((16, 1), (1, b"k"), (99, value), (2, value))
+    in_steps = run_to_completion(messages.decode("Put", data, 128))
+    assert in_steps == messages.decode_at_once("Put", data, 128)

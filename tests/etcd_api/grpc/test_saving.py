@@ -4,9 +4,11 @@ import json
 from hashlib import sha256
 from io import BytesIO
 from itertools import count
+from types import SimpleNamespace
 
 import pytest
 
+from hraftd.common.parsing import ReadLevel
 from hraftd.node.etcd_api.snapshots.bbolt import Reader
 from hraftd.node.etcd_api.snapshots.saving import SnapshotFile
 from hraftd.node.kv.codec import encode_command
@@ -18,6 +20,7 @@ from hraftd.security.users import basic_authorization
 from tests.etcd_api.etcd_files import position
 from tests.etcd_api.grpc import Call, Client, WithClient, message, parse
 from tests.tools.grpc_codes import Code
+from tests.tools.site_cluster import SiteCluster
 from tests.web.secure import SECRET, Directory
 
 SAVE = "Maintenance/Snapshot"
@@ -139,6 +142,9 @@ class SavingTests(WithClient):
             assert name in call.status[1]
             assert "use hraftd backup" in call.status[1]
             self.write(Delete(name))
+        self.write(Set((("etcd/key/brief", "1"),), 60_000))
+        assert "etcd/key/brief" in self.client.call(SAVE).status[1]
+        self.write(Delete("etcd/key/brief"))
         self.assert_saving_works()
         self.write(JournalEntry("Tally", 0, b""))
         assert "a replicated class" in self.client.call(SAVE).status[1]
@@ -174,3 +180,18 @@ def test_no_step_looks_at_more_than_a_few_thousand_keys(monkeypatch) -> None:
             assert now - before < 2000
             before = now
     assert before > keys
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize(
+    ("level", "is_saved"), [(None, True), (ReadLevel.LINEARIZABLE, False)]
+)
+def test_isolated_node_saves_its_keys_unless_its_read_level_forbids_it(level, is_saved):
+    cluster = SiteCluster()
+    cluster.serve("c", read_level=level)
+    cluster.group.cut("c")
+    site = cluster.network.sites["c:11000"]
+    client = Client(SimpleNamespace(site=site, clock=cluster.group.clock))
+    call = client.call(SAVE)
+    cluster.group.until(lambda: client.settle() or call.status, 2000)
+    assert (call.status[0] == Code.OK) == is_saved
