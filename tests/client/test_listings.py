@@ -7,6 +7,7 @@ from twisted.internet.defer import Deferred
 from hraftd.client import Compacted
 from hraftd.node.kv.commands import Delete, Set
 from tests.client.chaos import KEYS, MirroredCluster
+from tests.client.real_world import RealWorld
 from tests.tools.servers import member
 
 OLD = dict.fromkeys(KEYS, "old")
@@ -93,3 +94,12 @@ def test_page_of_another_cluster_is_not_continued(change) -> None:
     with pytest.raises(Compacted) as caught:
         world.result_of(world.client.list(at=evolve(first, **change)))
     assert caught.value.code == "unknown_index"
+
+
+@pytest.mark.parametrize(("limit", "size"), [(1, 1), (3, 2), (None, 2)])
+def test_page_has_as_many_keys_as_wanted_up_to_the_page_size(limit, size) -> None:
+    world = RealWorld()
+    world.result_of(world.client.set_all(dict.fromkeys("abc", "")))
+    world.client._session.page_keys = 2
+    page = world.result_of(world.client._page_reader("", None).read(None, limit))
+    assert len(page.items) == size

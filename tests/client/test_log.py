@@ -2,9 +2,10 @@
 
 import logging
 
+import pytest
 from twisted.internet.task import Clock
 
-from hraftd.client import log
+from hraftd.client import Unavailable, log
 from hraftd.common.log_throttle import LOG_INTERVAL_SECONDS, LogThrottle
 from tests.client import A, B, World, done
 from tests.client.real_world import RealWorld
@@ -62,3 +63,12 @@ def test_mirror_warns_once_of_a_long_outage_but_not_of_a_short_one(caplog):
         world.open_gate()
         world.until(lambda: mirror.is_current)
         assert len(caplog.messages) == warnings
+
+
+def test_watch_that_is_about_to_give_up_does_not_say_that_it_keeps_trying(caplog):
+    world = RealWorld()
+    watch = world.result_of(world.client.watch(reconnect_timeout=15).__aenter__())
+    world.close_gate()
+    with pytest.raises(Unavailable):
+        world.result_of(anext(watch))
+    assert not caplog.messages

@@ -10,7 +10,7 @@ from twisted.logger import capturedLogs
 
 from hraftd.client import Absent, Client, Set, Unavailable
 from hraftd.client.failover.probes import RELAXED_INTERVAL
-from hraftd.client.transport.suspects import MAX_ADDRESSES
+from hraftd.client.transport.suspects import MAX_ADDRESSES, IpAddresses, Peer
 from tests.client import (
     HEAD,
     HEAD_TIMEOUT,
@@ -278,3 +278,33 @@ def test_watch_moves_to_the_next_ip_address(stream: bytes) -> None:
     world.until(lambda: bool(second.asked))
     assert len(first.asked) == 1
     waiting.addErrback(lambda _: None).cancel()
+
+
+def connected_to(known: IpAddresses, *ips: str) -> Peer:
+    """Return a peer that has connected to the first of a name's IP addresses."""
+    peer = Peer(known)
+    peer.rank(ips)
+    peer.connected(ips[0], ())
+    return peer
+
+
+@pytest.mark.parametrize(("status", "best"), [(404, "a"), (409, "b"), (500, "b")])
+def test_ip_address_that_responds_is_left_only_if_it_cannot_serve(
+    status: int, best: str
+) -> None:
+    known = IpAddresses()
+    connected_to(known, "a", "b").record_response(status)
+    assert Peer(known).rank(["a", "b"])[0][0] == best
+
+
+def test_only_a_current_ip_address_with_an_alternative_is_blamed() -> None:
+    known = IpAddresses()
+    only = connected_to(known, "a")
+    only.record_response(500)
+    only.record_failure()
+    assert known == IpAddresses()
+    connected_to(known, "a", "b").record_failure()
+    unconnected = Peer(known)
+    unconnected.rank(["b", "c"])
+    unconnected.record_failure()
+    assert not known.suspects

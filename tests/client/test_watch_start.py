@@ -3,9 +3,10 @@
 import asyncio
 
 import pytest
+from twisted.internet.defer import Deferred
 
 from hraftd import AsyncClient, Client, Unavailable
-from tests.client import HEAD, A, World, busy, chunk
+from tests.client import HEAD, SILENT, A, World, busy, chunk
 from tests.client.real_world import RealWorld
 from tests.client.scripts import event, serve_one_key
 
@@ -50,6 +51,16 @@ def test_twisted_watch_refuses_to_start_late(use) -> None:
     assert world.result_of(follow_the_advice(world.client)) == ["later", "later"]
 
 
+def test_watch_that_has_started_or_ended_may_be_entered_late() -> None:
+    world = RealWorld()
+    started = world.result_of(world.client.watch().__aenter__())
+    ended = world.client.watch()
+    world.result_of(ended.close())
+    world.pass_time(0.1)
+    for watch in started, ended:
+        assert world.result_of(watch.__aenter__()) is watch
+
+
 @pytest.mark.medium
 def test_asyncio_watch_refuses_to_start_late(address) -> None:
     client = AsyncClient(address)
@@ -75,8 +86,8 @@ def test_asyncio_watch_refuses_to_start_late(address) -> None:
 def test_watch_leaves_out_earlier_writes_that_its_node_had_yet_to_apply() -> None:
     world = World(A)
     world[A].otherwise = serve_one_key
-    watch = world.result_of(world.client.watch().__aenter__())
-    assert world.asked[-1].target == "/key?limit=1&level=linearizable"
+    watch = world.result_of(world.client.watch("k").__aenter__())
+    assert world.asked[-1].target == "/key?prefix=k&limit=1&level=linearizable"
     assert watch.index == 5
     changes = event("set", "k", "earlier", 5) + event("set", "k", "later", 6)
     world[A].open[0].say(chunk(changes.encode()))
@@ -99,3 +110,41 @@ def test_watch_does_not_start_without_a_majority() -> None:
         world.result_of(world.client.watch().__aenter__(), 3.1)
     world.pass_time()
     assert not world[A].connections[0].is_open
+
+
+def start_slowly(world: World, delay: float):
+    """Enter a watch, whose stream opens after a delay."""
+    world[A].script.append(SILENT)
+    entering = Deferred.fromCoroutine(world.client.watch().__aenter__())
+    world.pass_time(delay, 0.01)
+    world[A].open[0].say(HEAD)
+    return entering
+
+
+def test_stream_and_first_read_share_the_timeout() -> None:
+    world = World(A, timeout=2)
+    world.clock.advance(100)
+    entering = start_slowly(world, 0.9)
+    with pytest.raises(Unavailable, match="cannot watch"):
+        world.result_of(entering)
+    assert world.clock.seconds() == pytest.approx(102, abs=0.1)
+
+
+def test_stream_that_opens_at_the_last_moment_still_gets_its_first_read() -> None:
+    world = World(A, timeout=0.5)
+    world[A].otherwise = serve_one_key
+    assert world.result_of(start_slowly(world, 0.49)).index == 5
+
+
+def test_mirror_that_has_failed_to_start_closes_its_stream_and_can_fail_again() -> None:
+    world = World(A, timeout=1)
+    world[A].script.append(HEAD)
+    world[A].otherwise = busy()
+    mirror, errors = world.client.mirror(), []
+    for _ in range(2):
+        with pytest.raises(Unavailable) as raised:
+            world.result_of(mirror.start(), 1.1)
+        # A program may keep the error, whose traceback refers to the stream.
+        errors.append(raised.value)
+        world.pass_time()
+        assert not world[A].connections[0].is_open

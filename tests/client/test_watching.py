@@ -15,6 +15,7 @@ from tests.client import (
     SILENT,
     A,
     B,
+    C,
     FakeResponse,
     World,
     busy,
@@ -207,6 +208,40 @@ def test_watch_gets_compacted_changes_from_a_member_that_it_was_not_given(
     tell(world[B], event("set", "p/a", "1", 4))
     world.pass_time()
     assert seen == [Event("set", "p/a", "1", 4)]
+
+
+@pytest.mark.parametrize(
+    ("first", "other", "winner"),
+    [
+        (90, {"first": 89}, B),
+        (90, {"first": 90}, A),
+        (90, {"first": 91}, A),
+        (90, {"first": None}, A),
+        (None, {"first": 89}, A),
+        (90, {"first": 89, "code": "unknown_index"}, A),
+    ],
+)
+def test_compacted_is_that_of_the_node_whose_history_reaches_back_furthest(
+    first: int | None, other: dict[str, Any], winner: str
+) -> None:
+    world = World(A, B)
+    world[A].otherwise = FakeResponse(410, GONE | {"error": A, "first": first})
+    world[B].otherwise = FakeResponse(410, GONE | {"error": B} | other)
+    with pytest.raises(Compacted, match=winner):
+        world.result_of(world.client.watch("p/", after=3).__anext__())
+
+
+@pytest.mark.parametrize(("members", "repeats"), [((B, C), 4), ((A, B, C), 0)])
+def test_load_balancer_is_asked_twice_for_each_member_that_is_out_of_reach(
+    members: tuple[str, ...], repeats: int
+) -> None:
+    world = World(A)
+    nodes = FakeResponse(200, {"nodes": [{"http": it} for it in members]})
+    world[A].script.extend([FakeResponse(410, GONE), nodes])
+    world[A].otherwise = FakeResponse(410, GONE)
+    with pytest.raises(Compacted):
+        world.result_of(world.client.watch("p/", after=3).__anext__())
+    assert sum("/watch" in it.target for it in world.asked) == 1 + repeats
 
 
 def test_watch_that_gives_up_reports_the_last_code() -> None:

@@ -1,6 +1,7 @@
-"""When a member considers the copies of the object to be in dispute."""
+"""When a member considers its copy of the object confirmed, disputed or outvoted."""
 
 import pytest
+from msgspec.structs import replace
 
 from hraftd.replicated.checkpoints.checksum_reports import ChecksumReports
 from hraftd.replicated.upgrades.edits import Report
@@ -41,3 +42,86 @@ def test_dispute_ends_when_the_other_member_leaves_or_the_copy_is_replaced():
     assert not checksum_reports.is_disputed("b", "ab")
     checksum_reports.reset()
     assert not checksum_reports.is_disputed("bc", "abc")
+
+
+SAME = Report(1, {"total": OWN})
+OTHER = Report(1, {"total": 1})
+
+
+def copied(report):
+    """Return the report of a member that has loaded its copy from another."""
+    return replace(report, source="x")
+
+
+def having(own, **reports):
+    checksum_reports = ChecksumReports("a", "Counter")
+    checksum_reports.record_own(own)
+    for member, report in reports.items():
+        checksum_reports.record(member, report)
+    return checksum_reports
+
+
+@pytest.mark.parametrize(
+    ("reports", "is_confirmed"),
+    [
+        ({"b": SAME, "c": SAME}, True),
+        ({"b": SAME, "c": copied(SAME)}, False),
+        ({"b": SAME, "nonvoter": SAME}, False),
+        ({"b": SAME, "c": copied(SAME), "nonvoter": copied(SAME)}, True),
+    ],
+)
+def test_copy_is_confirmed_by_most_independent_voters_or_by_all_members(
+    reports, is_confirmed
+):
+    checksum_reports = having(copied(SAME), **reports)
+    others = "b", "c", "nonvoter"
+    assert checksum_reports.confirms(None, others, "abc") == is_confirmed
+
+
+@pytest.mark.parametrize(
+    ("reports", "is_outvoted"),
+    [
+        ({"c": OTHER}, True),
+        ({"c": copied(OTHER)}, False),
+        ({"nonvoter": OTHER}, False),
+    ],
+)
+def test_only_independent_voters_outvote_a_copy(reports, is_outvoted):
+    error = having(SAME, b=OTHER, **reports).contradiction(["a", "b", "c"])
+    assert (error is not None) == is_outvoted
+
+
+def test_votes_on_different_checkpoints_do_not_add_up():
+    checksum_reports = having(SAME, b=OTHER)
+    compare(checksum_reports, 2, c=1)
+    assert checksum_reports.contradiction("abc") is None
+    assert checksum_reports.have_reported("c")
+    assert not checksum_reports.have_reported("bc")
+    assert not checksum_reports.have_reported("cd")
+    checksum_reports.reset()
+    checksum_reports.record("b", SAME)
+    assert not checksum_reports.have_reported("b")
+
+
+@pytest.mark.parametrize(
+    ("python", "advice"), [("3.15", ". Fix the class"), ("3.14", ". Run Python 3.14")]
+)
+def test_outvoted_member_blames_python_only_if_its_version_differs(python, advice):
+    theirs = replace(OTHER, python=python)
+    checksum_reports = having(replace(SAME, python="3.15"), b=theirs, c=theirs)
+    error = checksum_reports.contradiction("abc")
+    assert advice in error
+    assert ("version of Python" in error) == (python != "3.15")
+
+
+@pytest.mark.parametrize("is_copied", [False, True])
+def test_copied_object_cannot_help_to_outvote_a_member(is_copied):
+    checksum_reports = having(copied(SAME) if is_copied else SAME, b=SAME, c=OTHER)
+    assert checksum_reports.is_disputed("bc", "abc") == is_copied
+    assert ("came from" in checksum_reports.problems("abc")[-1]) == is_copied
+    assert checksum_reports.problems("ab") == []
+
+
+def test_rivals_are_the_other_voters_that_differ():
+    checksum_reports = having(SAME, a=OTHER, b=SAME, c=OTHER, d=OTHER)
+    assert checksum_reports.differing_voters("abc") == ["c"]
