@@ -7,12 +7,18 @@ from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from hraftd.common.causes import Cause
+from hraftd.common.retry import RETRY_SECONDS
 from hraftd.common.steps import run_to_completion
 from hraftd.common.tuning import DEFAULT_TUNING
 from hraftd.errors import LeadershipLost, LeaderUnreachable, Overloaded, Stopped
 from hraftd.interfaces import Applied, ClientRequest
 from hraftd.node.gateway.forwarding import OnFollower
-from hraftd.node.gateway.gateway import _GARBAGE_SECONDS, ELECTION_SECONDS, Gateway
+from hraftd.node.gateway.gateway import (
+    _GARBAGE_SECONDS,
+    _USERS_RETRIES,
+    ELECTION_SECONDS,
+    Gateway,
+)
 from hraftd.node.gateway.reads import Consistency, ReadLevel
 from hraftd.node.gateway.writes.outcomes import Written
 from hraftd.node.kv.codec import decode_command, encode_command
@@ -79,14 +85,19 @@ class WriteTests(Scripted):
         [(encoded, _)] = self.server.proposed
         assert decode_command(encoded) == command
 
-    def test_refused_write_is_repeated_only_to_add_its_missing_authors(self) -> None:
+    def test_refused_write_is_repeated_only_for_missing_authors_or_new_users(
+        self,
+    ) -> None:
         for error, attempts in (
             (Overloaded("too many wait"), 1),
             (Overloaded("it is unsigned", Cause.AUTHORS_MISSING), 2),
+            (Overloaded("users changed", Cause.USERS_OUTDATED), 1 + _USERS_RETRIES),
         ):
             self.server.proposed.clear()
             self.server.outcome = error
-            self.refusal(self.gateway.write(SET))
+            written = self.gateway.write(SET)
+            self.clock.pump([RETRY_SECONDS] * _USERS_RETRIES)
+            self.refusal(written)
             assert len(self.server.proposed) == attempts
 
     def test_write_timeout_is_configurable(self) -> None:

@@ -1,5 +1,8 @@
 """Read batching: concurrent reads share one confirmation request to the leader."""
 
+from unittest.mock import patch
+
+import pytest
 from attrs import define, field
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.task import Clock
@@ -8,9 +11,11 @@ from twisted.trial.unittest import SynchronousTestCase
 from hraftd.common.timeouts import TimeoutQueue
 from hraftd.common.tuning import DEFAULT_TUNING
 from hraftd.interfaces import ReadIndex
+from hraftd.node.gateway import availability
 from hraftd.node.gateway.reads import Consistency, ReadBatcher, ReadLevel
 from hraftd.server.requests.error_codes import ErrorCode
 from hraftd.server.requests.refusals import Refusal
+from tests.server.groups import cluster, outcome
 from tests.tools.servers import ServerGroup
 from tests.tools.sites import build_gateway
 
@@ -166,3 +171,29 @@ class FollowerTests(SynchronousTestCase):
         read = gateway.read("k", Consistency(ReadLevel.LINEARIZABLE))
         group.until(lambda: bool(read.called))
         assert self.failureResultOf(read, Refusal).value.status == 503
+
+
+@pytest.mark.parametrize("level", [ReadLevel.LOCAL, ReadLevel.LEASE])
+@pytest.mark.parametrize(
+    ("impair", "phrase"),
+    [
+        (
+            lambda it: setattr(it.replica_checks, "is_halted", True),
+            "no majority agrees",
+        ),
+        (lambda it: setattr(it.replica_checks, "is_outvoted", True), "the majority's"),
+        (
+            lambda it: it.health.record_foreign_peer("other"),
+            "a member of cluster other",
+        ),
+    ],
+)
+def test_usual_read_takes_a_shortcut_only_while_the_node_is_fit(level, impair, phrase):
+    group = cluster("a")
+    gateway = build_gateway(group.leader(), group.stores["a"], group.clock)
+    consistency = Consistency(level)
+    assert gateway.until_fresh(consistency).result is None
+    with patch.object(availability, "refusal", side_effect=AssertionError):
+        assert gateway.until_fresh(consistency).result is None
+    impair(group.leader())
+    assert phrase in outcome(group, gateway.until_fresh(consistency)).value.message

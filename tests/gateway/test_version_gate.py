@@ -1,8 +1,18 @@
 """New commands wait until all members support them; then old servers are kept out."""
 
+from types import SimpleNamespace
+
+import pytest
+from attrs import evolve
 from twisted.internet.defer import Deferred
 
-from hraftd.common.releases import BASELINE_VERSION, CURRENT, RELEASES, UNKNOWN
+from hraftd.common.releases import (
+    BASELINE_VERSION,
+    CURRENT,
+    RELEASES,
+    UNKNOWN,
+    PeerVersion,
+)
 from hraftd.errors import Overloaded
 from hraftd.node.gateway.backups.backup_file import BackupHeader
 from hraftd.node.gateway.backups.streaming import Backups
@@ -21,16 +31,47 @@ from hraftd.node.kv.commands import (
 from hraftd.node.kv.staged_backup import CANCEL
 from hraftd.node.kv.store import KeyValueStore
 from hraftd.peers.hello import WIRE_VERSION
+from hraftd.raft.configuration import Configuration, Suffrage
 from hraftd.server.requests.error_codes import ErrorCode
 from hraftd.server.requests.refusals import Refusal
 from tests.gateway.batching import BatchingTestCase, put
 from tests.gateway.versions import GatedCluster
 from tests.kv.commands import batch
+from tests.tools.servers import member
 from tests.tools.sites import build_gateway
 
 
 def test_each_wire_version_maps_to_a_release() -> None:
     assert list(RELEASES) == list(range(1, WIRE_VERSION + 1))
+
+
+@pytest.mark.parametrize(
+    ("facts", "is_awaited"),
+    [
+        ({}, False),
+        ({"http": "b:1"}, True),
+        ({"suffrage": Suffrage.NONVOTER}, True),
+        ({"version": PeerVersion(BASELINE_VERSION)}, True),
+        ({"has_unstarted_voters": False}, True),
+        ({"cluster_id": "id.3.7.1000.aa"}, True),
+    ],
+)
+def test_only_a_voter_that_has_never_run_has_no_version_to_wait_for(facts, is_awaited):
+    b = evolve(
+        member("b"),
+        http=facts.get("http", ""),
+        suffrage=facts.get("suffrage", Suffrage.VOTER),
+    )
+    server = SimpleNamespace(
+        server_id="a",
+        cluster_id=facts.get("cluster_id", "id"),
+        configuration=Configuration((member("a"), b)),
+        consensus=SimpleNamespace(
+            has_unstarted_voters=facts.get("has_unstarted_voters", True)
+        ),
+    )
+    gate = VersionGate(server, KeyValueStore(), lambda _: facts.get("version", UNKNOWN))
+    assert gate.allows(NEWEST_VERSION) != is_awaited
 
 
 class BaselineTests(BatchingTestCase):
@@ -202,5 +243,9 @@ class GateTests(GatedCluster):
             self.seen["a"].update(b=NEWEST_VERSION, c=version)
             assert entries_after_polls() == 0
         self.seen["a"]["c"] = NEWEST_VERSION
+        # A proposal that is refused is repeated.
+        self.a.health.is_draining = True
+        assert entries_after_polls() == 0
+        self.a.health.is_draining = False
         assert entries_after_polls() == 1
         assert self.required() == [NEWEST_VERSION] * 3
