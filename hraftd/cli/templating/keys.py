@@ -123,4 +123,4 @@ class Keys(dict[str, object]):
         if found is None:
             return _Optional(self._lacks(name)) if default is None else default
         # After ``get``, ``is none`` asks whether the key exists, not if it is null.
-        return "" if isinstance(found, Value) and found == "" else found
+        return "" if found == "" else found

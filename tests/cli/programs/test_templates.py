@@ -185,7 +185,9 @@ def test_only_an_absent_file_is_optional():
         ('"x" + keys.port ~ keys.host * 2', "x8080db.internaldb.internal"),
         ('"{:.2}".format(keys.host)', "db"),
         ("keys.blank | list | length", "0"),
-        ('{"a": 1}.gone | default(2)', "2"),
+        ('{"a": 1}.items | default(2)', "2"),
+        ("keys.port + keys.host", "8080db.internal"),
+        ('("x" if false) | to_json', '""'),
         # Conversions.
         ('keys.debug | bool or keys.get("gone") | bool', "False"),
         ("keys.port | int + 1", "8081"),
@@ -249,6 +251,7 @@ def test_expression(expression, expected):
         ("[1] + keys.servers", "| from_json"),
         ("keys.port + 1", "| int"),
         ("1 + keys.port", "| int"),
+        ("keys.host.name | default(1)", "the key 'host' is text, not a list"),
         ("keys.port + keys.gone", "no key 'gone'"),
         ("keys.port == keys.gone", "no key 'gone'"),
         ("keys.blank == none", "null"),
