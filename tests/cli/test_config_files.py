@@ -7,13 +7,15 @@ from itertools import count
 from pathlib import Path
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 from twisted.internet.defer import Deferred, fail
 
-from hraftd.cli.config_files import changes
+from hraftd.cli.config_files import changes, importing
 from hraftd.cli.config_files.importing import SIZEABLE
 from hraftd.cli.config_files.merging import is_excluded
+from hraftd.cli.config_files.stored import is_ephemeral, read_keys
 from hraftd.cli.exit_codes import (
     CONDITION_FAILED,
     DIFFERENT,
@@ -21,11 +23,12 @@ from hraftd.cli.exit_codes import (
     UNAVAILABLE,
     USAGE,
 )
-from hraftd.client import Client, Compacted, NotAllowed
+from hraftd.client import Client, Compacted, Item, NotAllowed, Page, Refused
 from hraftd.client.failover.retry import Session
 from hraftd.node.gateway.limits import Limits
 from hraftd.node.kv.codec import encode_command
 from hraftd.node.kv.commands import MarkedTransaction, Set
+from hraftd.node.kv.etcd.layout import LEASED, LEASES, name_of, written
 
 from . import Ran, Shell, Terminal
 
@@ -239,7 +242,8 @@ def test_keys_that_expire_are_neither_exported_nor_pruned(shell: Shell) -> None:
     assert load(shell, {"a": 1}, "--prefix p --prune").status == 0
     exported = shell.run("export p")
     assert (json.loads(exported.out), "3 keys" in exported.err) == ({"a": "1"}, True)
-    assert "in use as a lock" in load(shell, {"lock": 1}, "--prefix p").err
+    refused = load(shell, {"lock": 1}, "--prefix p --check")
+    assert (refused.status, "in use as a lock" in refused.err) == (FAILED, True)
     assert stored(shell).items() > transient.items()
     checked = load(shell, {"a": 1}, "--prefix p --prune --check --json")
     assert checked.status == DIFFERENT
@@ -254,6 +258,13 @@ def test_keys_that_expire_are_neither_exported_nor_pruned(shell: Shell) -> None:
     both_streams = io.StringIO()
     shell.output = lambda: both_streams
     assert "}\nhraftd export: left out" in shell.run("export p").out
+
+
+def test_etcds_leases_and_their_keys_are_not_settings() -> None:
+    for lease in (0, 7):
+        item = Item(name_of(b"a"), written(b"1", 0, 1, lease), 1)
+        assert is_ephemeral(item) == bool(lease)
+    assert all(is_ephemeral(Item(f"{it}7", "", 1)) for it in (LEASES, LEASED))
 
 
 def test_etcd_keys_with_a_lease_are_not_imported(shell: Shell) -> None:
@@ -338,9 +349,17 @@ def test_drastic_prune_is_announced_and_refused_if_nobody_can_be_asked(
     load(shell, dict.fromkeys(map(str, range(SIZEABLE)), 1), "--prefix p")
     warning = f"--prune would delete {SIZEABLE} of the {SIZEABLE} keys under 'p/'"
     assert warning in load(shell, {"a": 1}, "--prefix p --prune --dry-run").err
+    refusal = f"{warning}; if the files are complete, add --yes"
     monkeypatch.setattr(sys, "stdin", None)
-    refused = load(shell, {"a": 1}, "--prefix p --prune")
-    assert refused.err == f"{warning}; if the files are complete, add --yes"
+    assert load(shell, {"a": 1}, "--prefix p --prune").err == refusal
+    # The terminal has already reached the end of its input.
+    typed = Terminal("yes\n")
+    typed.buffer = io.BytesIO(b'{"a": 1}')
+    monkeypatch.setattr(sys, "stdin", typed)
+    assert shell.run("import - --prefix p --prune").err == refusal
+    # The shell keeps the terminal to itself.
+    monkeypatch.setattr(importing, "current_thread", object)
+    assert load(shell, {"a": 1}, "--prefix p --prune").err == refusal
 
 
 @pytest.mark.medium
@@ -384,6 +403,20 @@ def test_import_of_two_keys_does_not_read_the_keys_between_them(
     monkeypatch.setattr(Client, "list", count_keys)
     assert "2 unchanged" in load(shell, {"a": 1, last: 1}).out
     assert len(read) == len(("a", "the key after it", last))
+
+
+@pytest.mark.parametrize("has_more", [False, True])
+def test_comparison_makes_progress_with_every_page(has_more: bool) -> None:
+    """The first page ends just before the wanted key, and the second has no use."""
+    almost = "a" + "\U0010ffff" * 2000
+    pages = [
+        Page(1, (Item(almost, "", 1),), more=True),
+        Page(1, () if has_more else (Item(almost + "x", "", 1),), more=has_more),
+    ]
+    read = AsyncMock(side_effect=pages)
+    client = Mock(_page_reader=lambda *_: Mock(read=read))
+    assert Deferred.fromCoroutine(read_keys(client, ["a", "b"])).result == {}
+    assert read.call_args.args == (almost, 1)
 
 
 def test_export_that_fails_halfway_is_not_valid_json(
@@ -480,6 +513,16 @@ def test_oversized_key_or_value_is_reported_with_its_line_number(
     assert stored(shell) == {}
 
 
+@pytest.mark.parametrize(
+    ("key", "status"), [("k" * 1025, 409), ("k", 400)], ids=["long", "short"]
+)
+def test_size_is_not_blamed_for_a_refusal_that_has_another_reason(
+    shell: Shell, monkeypatch: pytest.MonkeyPatch, key: str, status: int
+) -> None:
+    monkeypatch.setattr(importing, "make_plan", Mock(side_effect=Refused("no", status)))
+    assert load(shell, {key: 1}) == Ran(FAILED, "", "no")
+
+
 def test_key_and_value_of_the_largest_size_cause_no_warning(shell: Shell) -> None:
     limits = Limits()
     document = {"k" * limits.max_key_bytes: "v" * limits.max_value_bytes}
@@ -555,6 +598,7 @@ def test_user_chooses_one_of_several_documents(
     assert "2 documents (at lines 2, 5); choose one with --document N" in refused.err
     assert "no document 3" in shell.run(f"import {name} --document 3").err
     assert shell.run(f"import {name} --document 0").status == USAGE
+    assert shell.run(f"import {name} {name} --document 1").status == USAGE
     assert stored(shell) == {}
     for number in "12":
         shell.run(f"import {name} --document {number}")
@@ -591,11 +635,15 @@ def test_prune_does_not_move_live_keys_under_a_doubled_prefix(
     assert stored(shell)["copy/app/a"] == "1"
 
 
-def test_doubled_prefix_is_refused_even_if_no_key_is_in_both(shell: Shell) -> None:
+@pytest.mark.parametrize("document", [{"app/new": 1}, {"app/live": 1, "other": 1}])
+def test_doubled_prefix_is_refused_if_all_keys_have_it_or_one_would_move(
+    shell: Shell, document: dict[str, int]
+) -> None:
     load(shell, {"app/live": "0"})
-    refused = load(shell, {"app/new": "1"}, "--prefix app/ --prune")
+    refused = load(shell, document, "--prefix app/ --prune")
     assert "add --full-keys" in refused.err
     assert stored(shell) == {"app/live": "0"}
+    assert load(shell, {}, "--prefix app/ --prune --allow-empty").status == 0
 
 
 @pytest.mark.parametrize(

@@ -449,3 +449,9 @@ def test_list_reports_what_any_of_its_pages_has_left_out(shell, monkeypatch):
     read = AsyncMock(side_effect=[first, Page(1, (), more=False)])
     monkeypatch.setattr(Client, "_partial_reader", lambda *_: Mock(read=read))
     assert shell.run("list --keys") == Ran(0, "a\n", "left out some keys\n")
+
+
+def test_client_certificate_comes_from_the_environment(shell, monkeypatch, tmp_path):
+    monkeypatch.setenv("HRAFTD_CLIENT_CERT", str(tmp_path / "missing.pem"))
+    ran = shell.run("get a")
+    assert (ran.status, "missing.pem" in ran.err) == (USAGE, True)

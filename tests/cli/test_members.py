@@ -21,8 +21,9 @@ from hraftd.cli.client.members import (
     _member_warnings,
 )
 from hraftd.cli.client.survey import Survey, why_leaderless
-from hraftd.cli.exit_codes import FAILED, UNAVAILABLE
-from hraftd.client import OutcomeUnknown, Unavailable
+from hraftd.cli.exit_codes import FAILED, UNAVAILABLE, UNKNOWN
+from hraftd.client import OutcomeUnknown, Refused, Unavailable
+from hraftd.client.keys import OUTAGE_ADVICE
 from hraftd.client.transport.transport_errors import NotSent
 from hraftd.node.gateway.cluster_changes import ClusterChanges
 from hraftd.node.status import ListedMember, NodeStatus
@@ -586,6 +587,9 @@ def test_status_never_advises_to_continue_from_a_stranger(stranger: str) -> None
         ("transfer", OutcomeUnknown("a reason", code="no_leader"), 2, False),
         ("transfer", Unavailable("timed out"), 2, True),
         ("transfer", Unavailable("connection refused"), 2, False),
+        ("transfer", Unavailable("timed out", code="stale"), 2, False),
+        ("transfer", Refused("timed out", 400), 2, False),
+        ("get a", Unavailable(f"gave up{OUTAGE_ADVICE}"), 2, True),
         ("set a b", OutcomeUnknown("timed out"), 2, True),
     ],
 )
@@ -601,6 +605,7 @@ def test_change_that_times_out_says_if_the_cluster_has_no_leader(
     )
     ran = shell.run(f"{line} --endpoint localhost:11002")
     assert ("localhost:11002: there is no leader" in ran.err) == is_explained
+    assert (ran.status == UNKNOWN) == isinstance(error, OutcomeUnknown)
 
 
 def test_status_names_the_leader_even_if_its_http_port_is_unreachable() -> None:

@@ -83,6 +83,12 @@ def test_command_beyond_the_size_limit_is_refused(
         assert "line 1 exceeds" in run(script)[2][0]
 
 
+def test_script_may_read_a_backup_instead_of_the_cluster(run: Run, tmp_path) -> None:
+    file = f"'{tmp_path / 'backup'}'"
+    status, out, _ = run(f"set a old\nbackup {file}\nset a new\nget a --backup {file}")
+    assert (status, out[-1]) == (DONE, "old")
+
+
 def test_exit_command_ends_a_script(run: Run) -> None:
     assert run("exit\nget nothing\n") == (DONE, [], [])
 
