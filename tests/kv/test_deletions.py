@@ -5,7 +5,7 @@ from random import Random
 import pytest
 
 from hraftd.common.tuning import Tuning
-from hraftd.node.kv.etcd.deletions import Deletions
+from hraftd.node.kv.etcd.deletions import Deletions, summarise
 from hraftd.node.kv.etcd.layout import name_of, span_of
 from tests.tools.seeds import SEED
 
@@ -24,3 +24,11 @@ def test_churn_under_some_prefixes_does_not_concern_their_siblings():
         assert deletions.since(span, before) or not deletions.is_complete(span, before)
     # A range that contains a summarized prefix is in doubt too.
     assert not deletions.is_complete(span_of(b"/", b"0"), 0)
+
+
+@pytest.mark.parametrize(
+    ("most", "prefixes"), [(3, ["a", "b"]), (4, ["a", "b1", "b2", "b3"])]
+)
+def test_branch_may_use_the_prefixes_that_smaller_ones_leave(most, prefixes):
+    deletions = [(name, 1) for name in ("a", "b1", "b2", "b3")]
+    assert [*summarise(deletions, most)] == prefixes

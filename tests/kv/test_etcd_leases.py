@@ -9,6 +9,7 @@ from hraftd.node.kv.etcd.layout import (
     KeyValue,
     attachment_of,
     attachments_to_store,
+    is_lease_name,
     name_of,
 )
 from hraftd.node.kv.etcd.leases import (
@@ -75,3 +76,8 @@ def test_put_changes_only_the_attachments_to_its_old_and_new_lease(old, new, exp
     assert attachments_to_store(name, before, after) == {
         attachment_of(lease, name): value for lease, value in expected.items()
     }
+
+
+def test_lease_id_has_64_bits():
+    ids = -(2**63) - 1, -(2**63), 2**63 - 1, 2**63
+    assert [is_lease_name(f"{LEASES}{it}") for it in ids] == [False, True, True, False]

@@ -416,3 +416,38 @@ class TestPrefixes:
             prefixes.remove(prefix, watcher)
         assert prefixes.lengths == []
         assert prefixes._groups == {}
+
+
+@pytest.mark.parametrize(
+    ("after", "until", "expected"),
+    [(0, 0, True), (0, 2, False), (1, 2, True), (1, 3, False), (3, 9, True)],
+)
+def test_prefix_is_unchanged_only_in_a_known_period_without_its_changes(
+    after: int, until: int, expected: bool
+) -> None:
+    history = History()
+    history.forget()
+    assert history.is_unchanged("a", after, until) == (after == until)
+    history.complete_after(1)
+    for index, key in (2, "b"), (3, "a"), (4, "b"):
+        history.record(index, [key], [record_of(index, "v")])
+    assert history.is_unchanged("a", after, until) == expected
+
+
+@pytest.mark.parametrize("limits", [{"max_changes": 5}, {"max_bytes": 2000}])
+def test_shortcut_for_etcd_puts_keeps_the_same_changes(limits: dict[str, int]) -> None:
+    quick, general = History(**limits), History(**limits)
+    for index in range(1, 20):
+        changes = (KEYS + "k" * 100, CREATED), (record_of(index, "v" * 100),) * 2
+        quick.record_etcd_puts(index, *changes)
+        general.record(index, *changes)
+        assert (told(quick), quick.end) == (told(general), general.end)
+    assert quick.first > 0
+    assert (quick.complete_after(index) > 0, quick.start) == (True, 0)
+
+
+def test_reset_forgets_the_removals() -> None:
+    history = History()
+    history.record(1, ["a"], [None])
+    history.forget()
+    assert not history.removals.may_include("a", "", range(9))

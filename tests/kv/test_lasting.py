@@ -5,7 +5,7 @@ import itertools
 import tracemalloc
 from contextlib import nullcontext
 from random import Random
-from unittest.mock import patch
+from unittest.mock import Mock, patch
 
 import pytest
 from attrs import evolve
@@ -20,6 +20,7 @@ from hraftd.node.kv.codec import command_version, encode_command, weight_of
 from hraftd.node.kv.codec.authors import Author, Authors, with_authors
 from hraftd.node.kv.commands import (
     HISTORY_VERSION,
+    BackupChunk,
     Batch,
     Delete,
     DeletePrefix,
@@ -44,8 +45,9 @@ from hraftd.node.kv.lasting.reading import (
 )
 from hraftd.node.kv.lasting.recording import Recording
 from hraftd.node.kv.lasting.table import Change, LastingHistory, may_concern
-from hraftd.node.kv.records import OrderedRecords, extra_bytes_of
+from hraftd.node.kv.records import INDEX_BYTES, OrderedRecords, extra_bytes_of
 from hraftd.node.kv.scopes import Scope
+from hraftd.node.kv.snapshot import ITEM_HEADER_BYTES
 from hraftd.node.kv.state import StoreState
 from hraftd.node.kv.store import KeyValueStore
 from hraftd.node.web.undo_plans import undoable_write
@@ -436,6 +438,13 @@ def test_gap_of_a_long_prefix_delete_covers_the_keys_that_were_not_read():
     assert log.complete_after("a/y") == log.index
 
 
+def test_write_that_replaces_a_temporary_value_cannot_be_undone():
+    log = Log("a/")
+    log.apply(Set((("a/x", "brief"),), 30))
+    with pytest.raises(Refusal):
+        log.undo(log.set("a/x"))
+
+
 def test_ephemeral_key_without_a_ttl_is_not_a_permanent_value():
     log = Log("a/")
     log.set("a/data")
@@ -474,6 +483,13 @@ def erase(key):
         ([], None),
         ([erase("a/other")], None),
         ([erase("a/gone")], "incomplete"),
+        (
+            [
+                KeepHistory(key, key != "a/", TIME)
+                for key in ("a/b", "a/g", "a/s", "a/")
+            ],
+            None,
+        ),
         ([Set((("a/set", "v"),))], "'a/set' has changed"),
         ([Set((("a/gone", "v"),)), Delete("a/gone")], "'a/gone' has changed"),
         # The history records none of these writes.
@@ -673,3 +689,54 @@ def test_prefix_delete_walks_only_kept_keys_once_and_in_steps(
     with spy(OrderedRecords, "keys") as keys:
         assert len([*steps]) == pauses
     assert keys.call_count == walks
+
+
+def apply_unsigned(store, index, command):
+    """Apply a command as a server does, and return its number of pauses."""
+    if (steps := store.apply_in_steps(index, command)) is None:
+        store.apply(index, command)
+    return len([*(steps or ())])
+
+
+@pytest.mark.parametrize("count", [1, 10])
+def test_signature_raises_the_version_although_nothing_is_recorded(count):
+    log = Log(many_keys=5)
+    log.apply(Set(pairs("b/", count)))
+    assert log.store.version == HISTORY_VERSION
+
+
+def test_long_write_is_recorded_even_without_a_signature():
+    log = Log("a/", many_keys=5)
+    apply_unsigned(log.store, 2, encode_command(Set(pairs("a/", 10))))
+    assert len(log.changes()) == 10
+
+
+@pytest.mark.parametrize(
+    "command", [KeepHistory("a/", False, TIME), EraseHistory((Scope("a/"),), TIME)]
+)
+def test_history_command_takes_steps_and_does_what_any_entry_does(command):
+    limits = SharedTuning(stale_upload_entries=5)
+    log = Log("a/", shared=limits, many_keys=2, step_keys=2)
+    log.apply(Set(pairs("a/", 10)))
+    log.apply(BackupChunk("name", 0, next(KeyValueStore().snapshot())))
+    store, fresh = log.store, KeyValueStore()
+    store.on_erasure = Mock()
+    assert store.upload_cancellation is not None
+    assert apply_unsigned(store, 100, encode_command(command)) >= 10 // 2
+    assert store.upload_cancellation is None
+    assert store.on_erasure.called == isinstance(command, EraseHistory)
+    apply_unsigned(fresh, 1, encode_command(command))
+    assert fresh.version == HISTORY_VERSION
+
+
+def test_least_snapshot_size_counts_each_key_and_each_change():
+    log = Log("a/")
+    log.set("a/0")
+    text = len("a/0v")
+    assert log.store.least_snapshot_size() == ITEM_HEADER_BYTES + INDEX_BYTES + 2 * text
+
+
+def test_malformed_signature_is_refused():
+    signed = with_authors(Authors(TIME, (Author("ann"),)), encode_command(Delete("a/")))
+    with pytest.raises(CodecError, match="authors are malformed"):
+        Log("a/").store.apply(2, signed.replace(b"ann", b"\xff\xff\xff"))

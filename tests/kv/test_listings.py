@@ -370,8 +370,9 @@ def test_pin_serves_its_own_page_again_but_no_earlier_one(other):
 
 
 @pytest.mark.parametrize("undo_bytes", [2000, Tuning().undo_bytes])
-def test_long_delete_ends_a_listing_only_if_it_is_forgotten(undo_bytes):
-    node, names = filled(100, **SMALL | {"undo_bytes": undo_bytes})
+@pytest.mark.parametrize("many_keys", [3, 5000])
+def test_long_delete_ends_a_listing_only_if_it_is_forgotten(undo_bytes, many_keys):
+    node, names = filled(100, many_keys=many_keys, **SMALL | {"undo_bytes": undo_bytes})
     node.apply(DeletePrefix("p/"))
     with pytest.raises(Forgotten) if undo_bytes == 2000 else nullcontext():
         assert node.page(node.applied - 1, "p/", "", 1000).keys == names
@@ -414,3 +415,13 @@ def test_listing_after_a_snapshot_does_not_see_the_records_of_the_former_state()
     node.apply(None)
     node.apply(Delete(names[1]))
     assert values(node, 2, "p/", "") == ["old", "old"]
+
+
+@pytest.mark.parametrize(
+    "write",
+    [Set((("p/0000", "new"),)), Transaction((), (Delete("p/0000"), Delete("p/0001")))],
+)
+def test_listing_survives_any_write_that_it_remembers(write):
+    node, _ = filled(2)
+    node.apply(write)
+    assert values(node, 1, "p/", "") == ["old"] * 2

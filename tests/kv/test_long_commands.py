@@ -255,3 +255,9 @@ def test_incremental_and_one_shot_apply_reject_the_same_corrupt_commands(
             else:
                 outcomes.append(state_of(store))
         assert outcomes[0] == outcomes[1], damaged
+
+
+def test_transaction_may_have_as_many_parts_as_its_length_allows() -> None:
+    command = encode_command(Transaction((), (Delete("k"),) * 10))
+    assert may_have_parts(command, 10)
+    assert not may_have_parts(command, len(command))
