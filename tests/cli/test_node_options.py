@@ -15,6 +15,7 @@ from hraftd.node.gateway.reads import ReadLevel
 from hraftd.node.node import Settings
 from hraftd.raft.configuration import Server, Suffrage
 from hraftd.raft.ready import Timing
+from hraftd.server.leadership.leases import LeasePolicy
 from hraftd.server.membership.voter_management import VotePolicy
 from hraftd.server.snapshots.lifecycle import SnapshotPolicy
 
@@ -86,12 +87,24 @@ class TestSettings:
         """The leases of other nodes rely on that minimum."""
         assert settings_of().timing == Timing()
         assert settings_of("--election-timeout", "2s").timing == Timing(80)
+        assert settings_of("--election-timeout", "60").timing == Timing(2400)
         for value, reason in (
             ("499ms", "the minimum is 500ms"),
             ("1000", "a number without a unit means seconds"),
             ("soon", "is not a valid duration"),
         ):
             assert reason in refusal_of("--election-timeout", value)
+
+    def test_clock_drift_is_a_percentage_below_100(self) -> None:
+        assert settings_of("--clock-drift", "99.5%").leases == LeasePolicy(0.995)
+        for value in "100%", "-1", "little":
+            assert "a percentage below 100" in refusal_of(f"--clock-drift={value}")
+
+    def test_node_announces_its_addresses_only_if_it_may_have_moved(self) -> None:
+        """Without ``--join``, a copy that is started elsewhere must not take over."""
+        assert settings_of().advertised is None
+        joining = settings_of("--join", "a:1")
+        assert joining.advertised == joining.me
 
     def test_command_line_options_are_mapped_to_node_settings(self) -> None:
         settings = settings_of(
@@ -496,4 +509,5 @@ def test_quota_is_a_size_or_off() -> None:
     assert settings_of("--quota", "2GiB").quota == 2 << 30
     assert settings_of("--quota", "off").quota == float("inf")
     assert "--quota: 'much' is not a valid size" in refusal_of("--quota", "much")
-    assert "add a unit" in refusal_of("--quota", "200")
+    assert "add a unit" in refusal_of("--quota", "49999")
+    assert settings_of("--quota", "50kB").quota == 50_000

@@ -3,6 +3,7 @@
 from types import SimpleNamespace
 
 import pytest
+from twisted.logger import capturedLogs
 
 from hraftd.common.markers import MarkerFile
 from hraftd.common.releases import CURRENT, UNKNOWN
@@ -35,13 +36,16 @@ def monitor(server, directory=None, digest=1, release=CURRENT.release):
         ((1, 2, 3), "another release", Disputed),
     ],
 )
-def test_status_warns_of_the_gravest_verdict_only(digests, release, problem):
+def test_status_and_log_warn_of_the_gravest_verdict_only(digests, release, problem):
     group = cluster("abc")
     for server, digest in zip(group.servers.values(), digests, strict=True):
         last = monitor(server, None, digest, release)
-    group.ticks(20)
+    with capturedLogs() as events:
+        group.ticks(20)
     details = ("c", server.configuration.servers, None) if problem is Outvoted else ()
-    assert last.warnings() == ([server.advise(problem(*details))] if problem else [])
+    expected = [server.advise(problem(*details))] if problem else []
+    assert last.warnings() == expected
+    assert [event["advice"] for event in events if "advice" in event][-1:] == expected
 
 
 @pytest.mark.parametrize(

@@ -1,6 +1,8 @@
 """What ``--secure`` adds to a node: startup checks, warnings and metrics."""
 
+from contextlib import nullcontext
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -10,9 +12,11 @@ from twisted.internet.protocol import Factory, Protocol
 from twisted.internet.testing import MemoryReactorClock, StringTransport
 from twisted.logger import capturedLogs, formatEvent
 
+from hraftd.node.joining.startup import take_up_membership
 from hraftd.node.listening import CannotStart
 from hraftd.node.secure_setup import (
     open_security,
+    protect_etcd_users,
     remember_security,
     reminders,
     weaknesses,
@@ -21,6 +25,7 @@ from hraftd.node.secure_setup import (
 from hraftd.security.directory import make_directory
 from tests.node.startup import SETTINGS
 from tests.security.authority import CLIENT, SERVER, Authority
+from tests.tools.servers import ServerGroup
 
 
 @pytest.fixture
@@ -146,6 +151,35 @@ def test_secure_node_needs_an_explicit_option_to_restart_insecurely(
     remember_security(evolve(SETTINGS, **secure))
     with pytest.raises(CannotStart, match=r"cannot update .*hraftd\.sqlite3-secure: "):
         remember_security(evolve(SETTINGS, data_dir=tmp_path / "gone", **secure))
+
+
+def test_short_password_opens_an_existing_cluster_but_creates_none(
+    directory: Path,
+) -> None:
+    (directory / "admin.password").write_text("admin\n")
+    group = ServerGroup()
+    security = opened(directory)
+    with pytest.raises(CannotStart, match="cannot create a new cluster"):
+        take_up_membership(SETTINGS, group.start("a"), security)
+    assert "resumed" in take_up_membership(SETTINGS, group.first("b"), security)
+
+
+@pytest.mark.parametrize("insecure_too", [False, True])
+def test_node_that_admits_strangers_refuses_to_run_with_etcds_users(
+    insecure_too: bool,
+) -> None:
+    settings = evolve(SETTINGS, insecure_too=insecure_too)
+    gateway = SimpleNamespace(accounts=SimpleNamespace(listeners=[]))
+    gateway.store = SimpleNamespace(accounts=None)
+    failures: list[str] = []
+    protect_etcd_users(settings, gateway, failures.append)
+    assert not failures
+    gateway.store.accounts = object()
+    for listener in gateway.accounts.listeners:
+        listener()
+    assert len(failures) == insecure_too
+    with pytest.raises(CannotStart) if insecure_too else nullcontext():
+        protect_etcd_users(settings, gateway, failures.append)
 
 
 def weak(security: Any = None, **options: Any) -> list[str]:

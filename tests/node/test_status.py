@@ -114,5 +114,16 @@ def test_missing_and_unknown_fields_of_other_releases_are_accepted() -> None:
     assert (status.me, status.last_log_index) == (NodeAddress("a"), 7)
 
 
+def test_status_needs_only_the_fields_of_the_first_release() -> None:
+    first = dict.fromkeys(["cluster", "leader", "me", "members", "role", "term"])
+    assert is_status(first)
+    assert not is_status({"role": "leader"})
+
+
+def test_only_a_voter_can_be_unstarted() -> None:
+    assert ListedMember(suffrage="voter", http="").is_unstarted
+    assert not ListedMember(suffrage="nonvoter", http="").is_unstarted
+
+
 def test_schema_has_the_same_fields_as_the_status() -> None:
     assert set(SCHEMAS["Status"]["properties"]) == set(NAMES)

@@ -159,6 +159,19 @@ def test_rotation_starts_a_new_file_even_if_the_old_one_was_moved(
     assert file.read_text().endswith(" third\n")
 
 
+@pytest.mark.skipif(sys.platform == "win32", reason="Windows has no such permissions")
+@pytest.mark.parametrize(("old", "new"), [(0o640, 0o640), (0o644, 0o600)])
+def test_rotation_keeps_permissions_unless_everyone_has_access(
+    tmp_path: Path, old: int, new: int
+) -> None:
+    file = tmp_path / "log"
+    output = FileOutput(file)
+    file.chmod(old)
+    output.rotate()
+    output.close()
+    assert file.stat().st_mode & 0o777 == new
+
+
 def test_failed_rotation_is_retried_when_the_next_line_is_written(
     tmp_path: Path,
 ) -> None:

@@ -32,6 +32,9 @@ class Output(LogOutput):
     def rotate(self) -> None:
         raise OSError("no permission")
 
+    def close(self) -> None:
+        self.written.append("(closed)")
+
 
 def new() -> tuple[Output, LogWriter]:
     output = Output()
@@ -128,6 +131,25 @@ def test_very_long_line_is_shortened_in_the_middle() -> None:
     assert len(written) < log_writer.MAX_LENGTH + 10
     assert written.startswith("aaa")
     assert written.endswith("the reason")
+
+
+@pytest.mark.parametrize(("excess", "shortens"), [(0, True), (1, False)])
+def test_line_stays_whole_if_it_fits_or_its_output_needs_all_of_it(
+    excess: int, shortens: bool
+) -> None:
+    output, writer = new()
+    output.shortens = shortens
+    writer.add(line(text := "a" * (log_writer.MAX_LENGTH + excess)))
+    assert output.written == [text]
+
+
+def test_output_is_closed_after_the_last_line() -> None:
+    output, writer = new()
+    writer.add(line("first"))
+    writer.set_nonblocking()
+    writer.add(line("last"))
+    writer.close()
+    assert output.written == ["first", "last", "(closed)"]
 
 
 def test_lines_from_several_threads_are_all_written() -> None:

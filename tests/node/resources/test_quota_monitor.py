@@ -118,6 +118,19 @@ def test_replicated_object_causes_a_warning_but_no_refusal() -> None:
     assert "calls are never refused" in warning
 
 
+def test_only_the_default_quota_grows_with_the_memory(tmp_path) -> None:
+    [default] = start(tmp_path, DEFAULT)[0].warnings()
+    [chosen] = start(None, 1000, quota=1000)[0].warnings()
+    assert "or else with more memory" in default
+    assert "memory" not in chosen
+
+
+def test_object_is_not_blamed_if_the_keys_fill_the_quota() -> None:
+    monitor, store, _ = start(None, 800, quota=1000)
+    store.object_bytes = 100
+    assert "Before writes are refused" in monitor.warnings()[0]
+
+
 def test_quota_that_the_user_sets_always_holds(tmp_path) -> None:
     assert start(tmp_path, 2 * DEFAULT, quota=DEFAULT)[0]._limit.limit() == DEFAULT
     monitor, *_ = start(tmp_path, 2 * DEFAULT, quota=inf)
@@ -197,6 +210,8 @@ def test_upgraded_node_exempts_non_ascii_keys_until_they_fit(tmp_path) -> None:
         monitor, store, clock = start(tmp_path, **data)
         assert monitor._limit.exempt_bytes() == data["extra"]
         assert "does not count yet" in monitor.warnings()[0]
+    store.data_bytes, store.extra_bytes = GIB, GIB // 4
+    assert "the quota is 100% full" in monitor.warnings()[0]
     store.data_bytes, store.extra_bytes = GIB // 2, GIB // 4
     clock.advance(1)
     assert monitor._limit.exempt_bytes() == 0
