@@ -3,7 +3,10 @@
 import pytest
 
 from hraftd.common.tuning import Tuning
-from hraftd.node.etcd_api.old_data.minimum_revision import raise_revision
+from hraftd.node.etcd_api.old_data.minimum_revision import (
+    MinimumRevision,
+    raise_revision,
+)
 from hraftd.node.kv.codec import encode_command
 from hraftd.node.kv.commands import Delete, Set, Timestamped
 from hraftd.node.kv.etcd.commands import EtcdCommand
@@ -52,6 +55,16 @@ class RevisionTests(WithNode):
         floor = self.revision_of("lease/grant", ID=7, TTL=60)
         assert before < floor == self.revision_of("lease/revoke", ID=7)
         assert len(self.node.store) == keys
+
+    def test_node_without_its_marker_announces_a_floor_and_then_sets_it(self) -> None:
+        server, gateway = self.node.server, self.node.gateway
+        revisions, before = gateway.history.revisions, server.last_applied
+        MinimumRevision(server, gateway, self.clock, None).startService()
+        self.clock.pump([0.025] * 40)
+        assert (revisions.announced, revisions.needs_minimum) == (before + 1, True)
+        self.clock.pump([0.025] * 200)
+        assert (revisions.minimum, revisions.needs_minimum) == (before + 2, False)
+        assert server.last_applied == before + 2
 
     def test_floor_counts_only_above_the_index_that_an_older_release_reported(
         self,

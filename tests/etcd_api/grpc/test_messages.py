@@ -57,6 +57,6 @@ def test_header_is_what_the_protobuf_library_reads(number: int) -> None:
 
 def test_long_request_may_have_unknown_fields_with_two_byte_tags() -> None:
     value = bytes(2 * messages.SLICE_BYTES)
-    data = message((16, 1), (1, b"k"), (99, value), (2, value))
+    data = message((16, 3), (1, b"k"), (99, value), (2, value))
     in_steps = run_to_completion(messages.decode("Put", data, 128))
     assert in_steps == messages.decode_at_once("Put", data, 128)
