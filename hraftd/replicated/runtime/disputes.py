@@ -74,7 +74,7 @@ class Dispute:
             for member in checksum_reports.differing_voters(voters)
             if versions.has_same_version(self._replica.ledger, member)
         ]
-        if not (rivals and checksum_reports.is_disputed(rivals, voters)):
+        if not checksum_reports.is_disputed(rivals, voters):
             self._deadline = inf
             return False
         self._deadline = min(self._deadline, now + PATIENCE_SECONDS)
