@@ -1,6 +1,7 @@
 """A reader sees only states that existed, and a mirror knows whether it is current."""
 
 from random import Random
+from unittest.mock import Mock
 
 import pytest
 from twisted.internet.defer import CancelledError, Deferred
@@ -8,7 +9,7 @@ from twisted.internet.defer import CancelledError, Deferred
 from hraftd.client import Closed, Unavailable, transactions
 from hraftd.client.streams.event_stream import HEARTBEAT_SECONDS
 from hraftd.node.kv.commands import Delete, Set
-from tests.client import HEAD, A, B, FakeResponse, World, chunk
+from tests.client import HEAD, LOST, A, B, FakeResponse, World, chunk
 from tests.client.chaos import KEYS, Chaos, MirroredCluster
 from tests.client.listings import read_prefix
 from tests.client.real_world import RealWorld
@@ -251,6 +252,31 @@ def test_watch_stays_with_a_node_that_sends_heartbeats(index: int | None) -> Non
         tell(world[A], heartbeat(index, staleness=1))
         world.pass_time(HEARTBEAT_SECONDS)
     assert (len(world.asked), seen) == (1, [])
+
+
+@pytest.mark.parametrize(("staleness", "seconds"), [(2.5, 1), (60, 0)])
+def test_watch_leaves_a_stale_node_that_much_sooner(staleness, seconds) -> None:
+    world = World(A, B)
+    world[A].otherwise = WITH_HEARTBEATS
+    watched(world, after=1)
+    tell(world[A], heartbeat(1, staleness))
+    world.clock.callLater = Mock(wraps=world.clock.callLater)
+    began = world.clock.seconds()
+    world.until(lambda: not world[A].open)
+    assert world.clock.seconds() - began == pytest.approx(seconds, abs=0.2)
+    # Unlike this clock, a real reactor refuses a negative delay.
+    assert min(it.args[0] for it in world.clock.callLater.call_args_list) >= 0
+
+
+def test_heartbeat_of_a_current_node_ends_the_search_for_discarded_changes() -> None:
+    world = World(A, B)
+    world[A].script.append(FakeResponse(410, {"error": "gone", "code": "compacted"}))
+    world[A].otherwise = world[B].otherwise = WITH_HEARTBEATS
+    _, seen = watched(world, after=1)
+    tell(world[B], heartbeat(1, staleness=1))
+    world[B].open[-1].say(LOST)
+    world.until(lambda: len(world[A].asked) == 2)
+    assert (world[A].asked[-1].target, seen) == (world[A].asked[0].target, [])
 
 
 def test_watch_backs_off_while_every_node_is_stale_but_gets_their_changes() -> None:

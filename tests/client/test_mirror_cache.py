@@ -19,7 +19,7 @@ from hraftd.client.mirroring import files as mirror_files
 from hraftd.client.mirroring.cache import MirrorCache
 from hraftd.client.mirroring.files import MAX_OTHER_FILES, CacheFiles, State
 from hraftd.client.mirroring.state import MirrorState
-from tests.client import HEAD, SILENT, A, B, C, FakeResponse, World
+from tests.client import HEAD, SILENT, A, B, C, FakeResponse, World, done
 from tests.client.real_world import RealWorld
 from tests.client.scripts import FORBIDDEN, OUTAGES, page, serve_one_key
 
@@ -426,6 +426,16 @@ def test_cluster_that_awaits_its_restore_cannot_delete_the_cache(path):
     mirror = world.result_of(world.client.mirror("k", cache=path).start(), 5)
     world.pass_time(25, step=0.25)
     assert (mirror, path.exists()) == ({"k": "saved"}, True)
+
+
+def test_program_that_starts_from_a_cache_stays_with_the_caches_cluster(path):
+    save(path, "saved", A, cluster="lost")
+    world = World(A)
+    world.result_of(world.client.mirror("k", cache=path).start())
+    world[A].otherwise = done(1)
+    world.result_of(world.client.set("other", "1"))
+    [write] = (it for it in world.asked if it.method == "PUT")
+    assert write.headers["hraftd-if-cluster"] == "lost"
 
 
 def test_denial_by_one_node_of_three_leaves_the_cache_alone(path):

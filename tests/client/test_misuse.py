@@ -35,7 +35,7 @@ def test_mirror_refuses_a_key_outside_its_prefix(look_up):
     world.result_of(world.client.set("flags/a", "on"))
     mirror = world.result_of(world.client.mirror("flags/").start())
     assert look_up(mirror, "flags/a")
-    assert mirror.get("flags/b") is None
+    assert mirror.get("flags/b") is mirror.get(7) is None
     with pytest.raises(ValueError, match="pass the whole key"):
         look_up(mirror, "a")
 

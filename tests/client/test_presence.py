@@ -8,7 +8,7 @@ from twisted.internet.defer import Deferred
 
 from hraftd.client import ChangedAt, Expire, HasValue, Refused, Set
 from hraftd.client.transport.waiters import sleep
-from tests.client import LOST, RENEWED, A, FakeResponse, World, found
+from tests.client import LOST, RENEWED, A, FakeResponse, World, busy, found
 from tests.client.real_world import RealWorld, leave, take
 
 if TYPE_CHECKING:
@@ -68,6 +68,7 @@ def test_another_value_is_reported_once_and_outlasts_the_program(caplog) -> None
     world.result_of(world.other.set("k", "other"))
     restore_latest_backup(world)
     world.pass_time(TTL)
+    assert "changed by another client" in caplog.text
     leave(world, presence)
     assert world.get("k").value == "other"
     assert caplog.text.count("changed by another client") == 1
@@ -87,11 +88,12 @@ def test_program_takes_back_a_key_that_was_written_by_hand(later_ttl) -> None:
     assert world.get("k") is None
 
 
-def test_key_is_removed_after_it_was_registered_again() -> None:
+def test_key_is_removed_after_it_was_registered_again(caplog) -> None:
     world = RealWorld()
     presence = register(world)
     world.result_of(world.other.delete("k"))
     world.pass_time(1.5)
+    assert "had expired, or was deleted" in caplog.text
     assert world.get("k") is not None
     leave(world, presence)
     assert world.get("k") is None
@@ -228,6 +230,22 @@ def test_exit_waits_for_the_index_of_a_write_in_flight() -> None:
     assert world.clock.seconds() - start < TTL / 6
 
 
+@pytest.mark.parametrize("is_in_flight", [False, True])
+def test_key_that_is_set_after_an_outage_is_removed_at_once(is_in_flight) -> None:
+    world = World(A, timeout=1)
+    presence = world.client.present("k", "v", TTL, required=False)
+    world[A].otherwise = RENEWED
+    leave(world, take(world, presence))
+    world[A].otherwise = busy()
+    take(world, presence)
+    world[A].asked.clear()
+    world[A].script.extend([LOST, renewed_at(77), RENEWED])
+    world.until(lambda: len(world.asked) == (1 if is_in_flight else 2))
+    world.result_of(presence.__aexit__(None), 0.3)
+    [deletion] = deletions(world)
+    assert b"77" in deletion.body
+
+
 @pytest.mark.parametrize("earlier", [[], [EXPIRED]])
 def test_exit_takes_at_most_the_ttl_if_a_renewal_hangs(earlier) -> None:
     world = World(A)
@@ -272,6 +290,38 @@ def test_write_after_a_refused_one_belongs_to_another_program() -> None:
     world.until(lambda: not world[A].script)
     leave(world, presence)
     assert deletions(world) == []
+
+
+def test_write_after_a_lost_renewal_belongs_to_another_program(caplog) -> None:
+    """A renewal only restarts the TTL, so it cannot have changed the index."""
+    world = World(A, timeout=1)
+    world[A].script.append(renewed_at(2))
+    world[A].otherwise = LOST
+    presence = take(world, world.client.present("k", "v", TTL))
+    world.until(lambda: "could not renew" in caplog.text)
+    status = FakeResponse(200, {})
+    world[A].script.extend([*written_at(55), status, EXPIRED, renewed_at(66)])
+    world.until(lambda: not world[A].script)
+    leave(world, presence)
+    assert deletions(world) == []
+
+
+def test_key_that_was_never_set_is_not_removed() -> None:
+    world = World(A, timeout=1)
+    world[A].otherwise = busy()
+    leave(world, take(world, world.client.present("k", "v", TTL, required=False)))
+    assert deletions(world) == []
+
+
+@pytest.mark.parametrize(("history_start", "removals"), [(55, 2), (54, 1)])
+def test_exit_removes_a_key_whose_index_only_a_recovery_has_changed(
+    history_start: int, removals: int
+) -> None:
+    world, status = World(A), FakeResponse(200, {"history_start": history_start})
+    changed, _ = written_at(55)
+    world[A].script.extend([renewed_at(2), changed, status, RENEWED])
+    leave(world, take(world, world.client.present("k", "v", TTL)))
+    assert len(deletions(world)) == removals
 
 
 def test_registration_that_is_refused_for_another_reason_is_not_repeated() -> None:

@@ -5,9 +5,15 @@ from dataclasses import dataclass, field
 from urllib.request import Request, urlopen
 
 import pytest
+from attrs import evolve
+from twisted.internet.defer import Deferred
 
+from hraftd.common.steps import run_to_completion
+from hraftd.common.tuning import DEFAULT_TUNING
 from hraftd.replicated import command, query
+from hraftd.replicated.journal.remote_calls import RESULT, tag_of
 from tests.replicated.members import members, post
+from tests.replicated.virtual import VirtualMembers
 
 __all__ = ["members"]
 
@@ -27,6 +33,47 @@ class Vault:
     @query
     def count(self) -> int:
         return len(self.secrets)
+
+
+def call_remotely(cluster, key, method, *arguments):
+    service, outcomes = cluster.services["a"], []
+    invocation = service.replica.application.encode_call(method, arguments, {})
+    service.call(invocation, lambda *it: outcomes.append(it), tag=tag_of(key, b""))
+    cluster.until(lambda: outcomes)
+
+
+def prepared_journal(cluster):
+    service = cluster.services["a"]
+    preparing = Deferred.fromCoroutine(service.prepare_backup())
+    cluster.until(lambda: preparing.called)
+    return service.replica.journal
+
+
+@pytest.mark.parametrize("chunk_bytes", [20, 10_000])
+def test_redacted_checkpoint_has_the_object_and_the_keys_of_calls_but_no_result(
+    chunk_bytes,
+):
+    tuning = evolve(DEFAULT_TUNING, checkpoint_chunk_bytes=chunk_bytes)
+    cluster = VirtualMembers(Vault, "a", tuning=tuning)
+    service = cluster.services["a"]
+    cluster.call("a", "put", "still here")
+    call_remotely(cluster, "put", Vault.put, "gone" * 10)
+    call_remotely(cluster, "take", Vault.take)
+    journal = prepared_journal(cluster)
+    chunks = [*map(service.checkpoint_redaction(), journal.checkpoint)]
+    assert b"gone" not in b"".join([*chunks, *journal.entries])
+
+    contents = run_to_completion(service.replica.checkpointer.load(chunks))
+    assert contents.state.secrets == ["still here"]
+    outcomes = [contents.remote_calls.find(tag_of(it, b"")) for it in ("put", "take")]
+    assert outcomes == [(RESULT + b"null", None), (b"", None)]
+
+
+def test_backup_keeps_the_calls_that_may_be_needed_to_rebuild_the_object():
+    cluster = VirtualMembers(Vault, "a")
+    cluster.services["a"].replica.checkpointer.error = "a value has the wrong type"
+    cluster.call("a", "put", "needed")
+    assert b"needed" in b"".join(prepared_journal(cluster).entries)
 
 
 @pytest.mark.slow

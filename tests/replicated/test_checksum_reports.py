@@ -1,9 +1,13 @@
 """When a member considers its copy of the object confirmed, disputed or outvoted."""
 
+from types import SimpleNamespace
+
 import pytest
 from msgspec.structs import replace
 
+from hraftd.common.markers import MarkerFile
 from hraftd.replicated.checkpoints.checksum_reports import ChecksumReports
+from hraftd.replicated.runtime.disputes import PATIENCE_SECONDS, Dispute
 from hraftd.replicated.upgrades.edits import Report
 
 OWN = 0
@@ -125,3 +129,53 @@ def test_copied_object_cannot_help_to_outvote_a_member(is_copied):
 def test_rivals_are_the_other_voters_that_differ():
     checksum_reports = having(SAME, a=OTHER, b=SAME, c=OTHER, d=OTHER)
     assert checksum_reports.differing_voters("abc") == ["c"]
+
+
+def halting(checksum_reports, directory=None):
+    """Return a function that says whether member a is halted at a time."""
+    application = SimpleNamespace(name="Counter")
+    replica = SimpleNamespace(epoch=1, ledger=None, application=application)
+    versions = SimpleNamespace(
+        others="bc", voters=lambda: "abc", has_same_version=lambda *_: True
+    )
+    marker = MarkerFile(directory, "halted-object")
+    dispute = Dispute(replica, checksum_reports, versions, marker)
+
+    def is_halted(now, cluster="first"):
+        dispute.poll(cluster, now)
+        return dispute.reason is not None
+
+    return is_halted
+
+
+def test_member_waits_for_the_deciding_voter_and_then_halts_even_across_a_restart(
+    tmp_path,
+):
+    is_halted = halting(having(SAME, b=OTHER), tmp_path)
+    times = 100, 100 + PATIENCE_SECONDS - 1, 100 + PATIENCE_SECONDS
+    assert [is_halted(now) for now in times] == [False, False, True]
+    is_halted = halting(having(SAME), tmp_path)
+    assert is_halted(0)
+    assert not is_halted(0, "recovered")
+
+
+def test_member_that_most_voters_agree_with_never_halts():
+    is_halted = halting(having(SAME, b=OTHER, c=SAME))
+    assert not any(map(is_halted, (0, 2 * PATIENCE_SECONDS)))
+
+
+@pytest.mark.parametrize("end", ["agreement", "confirmation", "recovery"])
+def test_each_dispute_gets_the_whole_patience(end):
+    checksum_reports = having(SAME, b=OTHER)
+    is_halted, cluster = halting(checksum_reports), "first"
+    assert not is_halted(0)
+    if end == "confirmation":
+        assert is_halted(PATIENCE_SECONDS)
+    if end == "recovery":
+        cluster = "recovered"
+    else:
+        compare(checksum_reports, 2, b=OWN, c=OWN)
+        assert not is_halted(PATIENCE_SECONDS)
+        compare(checksum_reports, 3, b=1)
+    assert not is_halted(2 * PATIENCE_SECONDS, cluster)
+    assert is_halted(3 * PATIENCE_SECONDS, cluster)

@@ -10,9 +10,17 @@ from uuid import uuid4
 import pytest
 
 from hraftd import Client
-from hraftd.replicated import Member, Remote, Unavailable, command, query
+from hraftd.replicated import (
+    Member,
+    OutcomeUnknown,
+    Remote,
+    Unavailable,
+    command,
+    query,
+)
 from hraftd.replicated.journal import versions
 from hraftd.replicated.runtime.disputes import PATIENCE_SECONDS
+from hraftd.replicated.runtime.service import CHECKPOINT_SECONDS
 from tests.replicated.virtual import VirtualMembers
 from tests.tools.processes import DEADLINE, until
 
@@ -136,6 +144,55 @@ def test_voter_that_is_down_halts_only_copies_that_differ():
     cluster.restart("c", Shop)
     cluster.until(lambda: "b" in cluster.stopped and not halted(cluster))
     cluster.call("a", "put", "2")
+
+
+def test_member_halts_as_soon_as_it_applies_the_last_report():
+    cluster = VirtualMembers(Shop, "ab")
+    cluster.lead("a")
+    cluster.services["b"]._timer.stopService()
+    cluster.services["b"]._poll = lambda: None
+    corrupt(cluster, "b")
+    cluster.until(lambda: halted(cluster, "ab") == "ab")
+
+
+def test_member_that_halts_while_it_is_cut_off_fails_its_calls_with_the_reason():
+    cluster = VirtualMembers(Shop)
+    cluster.lead("a")
+    cluster.kill("c")
+    corrupt(cluster, "b")
+    cluster.until(lambda: cluster.warnings("b"))
+    cluster.run(PATIENCE_SECONDS - 1)
+    cluster.isolate("b")
+    with pytest.raises((OutcomeUnknown, Unavailable), match="choose a copy"):
+        cluster.call("b", "put", "2")
+    failures = []
+    cluster.services["b"].until_fresh().addErrback(failures.append)
+    cluster.until(lambda: failures)
+    assert "peek()" not in failures[0].getErrorMessage()
+
+
+@pytest.mark.parametrize("news", [None, "calls", "another copy"])
+def test_halted_follower_asks_for_one_checkpoint_if_it_has_news(news):
+    """Its leader may not be halted, and then has no reason to ask."""
+    cluster = VirtualMembers(Shop, "ab")
+    cluster.lead("a")
+    corrupt(cluster, "b")
+    cluster.until(lambda: halted(cluster, "ab") == "ab")
+    service = cluster.services["b"]
+    checkpointer = service.replica.checkpointer
+    before = checkpointer.begun
+    if news == "calls":
+        checkpointer.record_calls(1)
+    elif news:
+        service._checksum_reports.reset()
+    assert service.is_disputed
+    cluster.run(CHECKPOINT_SECONDS / 2)
+    assert checkpointer.begun == before
+    cluster.pause("a")
+    cluster.run(CHECKPOINT_SECONDS * 3 / 4)
+    cluster.resume("a")
+    cluster.run(2 * CHECKPOINT_SECONDS)
+    assert checkpointer.begun == before + bool(news)
 
 
 @pytest.mark.parametrize("upgraded", ["class", "hraftd"])

@@ -7,8 +7,14 @@ import pytest
 from hraftd.node.gateway.backups.backup_file import BackupHeader, frame
 from hraftd.raft.messages import Piece
 from hraftd.replicated import OutcomeUnknown, Unavailable, command
+from hraftd.replicated.checkpoints.checksum_reports import ChecksumReports
+from hraftd.replicated.classes import Application
+from hraftd.replicated.journal.locking import ReadWriteLock
 from hraftd.replicated.journal.remote_calls import tag_of
+from hraftd.replicated.journal.replica import Replica
+from hraftd.replicated.journal.versions import Versions
 from hraftd.replicated.testing import check_upgrade
+from hraftd.replicated.upgrades.edits import Incompatible
 from tests.replicated.virtual import VirtualMembers
 from tests.tools.disks import snapshot_of
 
@@ -122,3 +128,28 @@ def test_member_replays_edited_calls_if_others_can_confirm_the_result():
     cluster.run(0.5)
     cluster.restart("a", New)
     assert not cluster.stopped
+
+
+def test_other_members_cannot_confirm_the_edited_calls_of_a_restored_backup():
+    cluster = VirtualMembers(Old, "a")
+    cluster.services["a"]._is_checkpoint_due = lambda: False
+    cluster.call("a", "fits", 1)
+    store, application = cluster.machines["a"].running.store, Application(New)
+
+    def replay():
+        replica = Replica(
+            application,
+            store,
+            ChecksumReports("y", application.name),
+            seconds=lambda: 0.0,
+            lock=ReadWriteLock(lambda: None),
+            versions=Versions(application, "y", lambda: ["y", "z"]),
+        )
+        while replica.has_work:
+            replica.poll()
+
+    replay()
+    # A restore begins a new epoch.
+    store.journal.epoch += 1
+    with pytest.raises(Incompatible, match="have to be replayed"):
+        replay()

@@ -6,20 +6,22 @@ The judge is :func:`portrait`, which knows nothing of JSON, MessagePack or annot
 
 import json
 from collections import Counter, OrderedDict, abc, defaultdict
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from dataclasses import dataclass, field, is_dataclass, make_dataclass
 from datetime import UTC, date, datetime, time, timedelta, timezone, tzinfo
 from decimal import Decimal
 from enum import Enum, IntEnum, StrEnum
 from random import Random
-from typing import Any, NamedTuple, TypedDict
+from typing import Annotated, Any, NamedTuple, TypedDict
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
 import pytest
+from msgspec import Meta
 
 from hraftd.replicated import command
 from hraftd.replicated.classes import Application
+from hraftd.replicated.encoding.fidelity import is_unchanged
 from hraftd.replicated.exceptions import Raised, encode_exception, rebuild_exception
 from hraftd.replicated.journal.outcomes import RESULT, encode_outcome
 from hraftd.replicated.remote.json_calls import RemoteMethod
@@ -231,6 +233,62 @@ def test_each_doubtful_value_arrives_unchanged_or_the_call_raises(send):
     for hint, value in DOUBTFUL:
         with suppress(TypeError):
             assert portrait(send(hint, value)) == portrait(value), hint
+
+
+NOON = datetime(2027, 1, 1, 12, tzinfo=UTC)
+
+
+@pytest.mark.parametrize(
+    ("hint", "sent", "arrived"),
+    [
+        (list[Any], [1], [True]),
+        (list[int], [1, 2], [2, 1]),
+        (list[list[int]], [[1], []], [[], [1]]),
+        (Order, Order(None, [], 1), Order(None, [], True)),
+        (Decimal, Decimal("9.50"), Decimal("9.5")),
+        (datetime, NOON.astimezone(PARIS), NOON),
+        (Annotated[Any, Meta(title="x")], Counter("a"), {"a": 1}),
+        (list[Any] | None, [Counter("a")], [{"a": 1}]),
+    ],
+)
+def test_value_that_is_equal_or_has_the_same_parts_may_still_have_changed(
+    hint, sent, arrived
+):
+    assert is_unchanged(hint, sent, sent)
+    assert not is_unchanged(hint, sent, arrived)
+
+
+@pytest.mark.parametrize(
+    ("hint", "value", "error"),
+    [
+        (float, 2**53, None),
+        (float, float("nan"), None),
+        (float, 2**53 + 1, "would be rounded"),
+        (time, time(12, tzinfo=Seasonal()), None),
+        (datetime, NOON.replace(tzinfo=Seasonal()), "would become a fixed offset"),
+    ],
+)
+def test_members_own_call_is_refused_if_its_argument_would_lose_precision(
+    hint, value, error
+):
+    application, _ = method_with(value=hint)
+    with pytest.raises(TypeError, match=error) if error else nullcontext():
+        application.encode_call(application.cls.echo, [value], {})
+
+
+def test_nested_value_is_compared_only_once():
+    comparisons = []
+
+    class Counted(str):
+        __slots__ = ()
+        __hash__ = None
+
+        def __eq__(self, other):
+            comparisons.append(other)
+            return True
+
+    assert is_unchanged(Any, [[Counted()]], [[Counted()]])
+    assert len(comparisons) == 1
 
 
 def test_set_is_accepted_in_any_order():

@@ -23,6 +23,7 @@ from hraftd.replicated import (
 )
 from hraftd.replicated.exceptions import Raised, rebuild_exception
 from hraftd.security.directory import make_directory
+from hraftd.server.health import Health
 from tests.replicated.bank import Bank
 from tests.replicated.members import (
     members,
@@ -441,8 +442,40 @@ def test_only_local_reads_work_without_a_majority(members):
         first.read(Shop.find)
     assert first.peek(Shop.find) == []
     assert post(first, "/query/find?level=weak")[0] == 400
+
+
+def test_caller_refuses_an_unknown_level():
     with pytest.raises(ValueError, match="linearizable or local"):
         Remote(Shop, level="weak")
+
+
+@pytest.mark.medium
+def test_only_a_local_query_is_answered_by_a_member_that_cannot_catch_up(
+    member, monkeypatch
+):
+    def until_fresh():
+        raise Unavailable("cannot catch up")
+
+    monkeypatch.setattr(member._service, "until_fresh", until_fresh)
+    assert post(member, "/query/find")[1]["code"] == "no_leader"
+    with Remote(Shop, member.address, timeout=DEADLINE, level="local") as shop:
+        assert isinstance(shop.read(Shop.find), list)
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize(
+    ("level", "health", "code"),
+    [
+        ("local", {"is_suspect": True}, "stale"),
+        ("linearizable", {"claim": "claimed"}, "stale"),
+    ],
+)
+def test_member_whose_data_may_be_wrong_refuses_a_query_at_once(
+    member, monkeypatch, level, health, code
+):
+    for name, value in health.items():
+        monkeypatch.setattr(Health, name, value)
+    assert post(member, f"/query/find?level={level}")[1]["code"] == code
 
 
 @pytest.mark.medium

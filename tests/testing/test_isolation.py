@@ -1,8 +1,12 @@
 """A test with a test store cannot reach another cluster through an earlier client."""
 
+from contextlib import closing, nullcontext
+from types import SimpleNamespace
+
 import pytest
 
 from hraftd.common.isolation import OutsideTestStore, isolated
+from hraftd.testing.plugin import pytest_runtest_protocol
 from tests.client import A
 from tests.client.real_world import RealWorld, leave, take
 from tests.testing.subprocesses import ALONE, NO_AUTOLOAD, PYTEST, run
@@ -67,6 +71,16 @@ def test_earlier_mirror_and_lock_outlast_the_test():
     world.result_of(mirror.wait_for(world.result_of(world.other.set("k", "v"))))
     assert mirror["k"] == "v"
     leave(world, lock)
+
+
+@pytest.mark.parametrize("fixtures", [[], ["_hraftd_controller"]])
+def test_plugin_isolates_only_a_test_that_has_a_store(fixtures):
+    world = RealWorld()
+    item = SimpleNamespace(fixturenames=fixtures)
+    with closing(pytest_runtest_protocol(item)) as run:
+        next(run)
+        with pytest.raises(OutsideTestStore) if fixtures else nullcontext():
+            world.get("k")
 
 
 @pytest.mark.slow

@@ -12,9 +12,11 @@ import pytest
 
 from hraftd import Client
 from hraftd.client import Unavailable, aio
+from hraftd.common.isolation import OutsideTestStore
 from hraftd.testing import clearing
 from hraftd.testing.store import TemporaryStore
 from tests.client.concurrency import forks, in_child
+from tests.client.real_world import RealWorld
 from tests.testing.subprocesses import is_listening
 from tests.tools.processes import DEADLINE, until
 
@@ -41,7 +43,7 @@ def test_block_replaces_the_variables_and_leaves_other_stores_alone(
     client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("HRAFTD_SECURE", "missing")
-    before = dict(os.environ)
+    before, real = dict(os.environ), RealWorld()
     with client.present("here", "1", ttl=1), client.mirror() as mirror:
         with TemporaryStore() as inner, Client.from_env() as own:
             host = inner._controller._host._process
@@ -50,6 +52,9 @@ def test_block_replaces_the_variables_and_leaves_other_stores_alone(
                 pass
             inner.clear()
             assert own.list().items == ()
+            with pytest.raises(OutsideTestStore):
+                real.get("a")
+        assert real.get("a") is None
         index = client.list().index
         # Each renewal is an entry in the log, and four of them outlast the TTL.
         until(lambda: client.list().index >= index + 4, "the key is renewed")
