@@ -72,7 +72,7 @@ def test_mark_is_left_out_only_for_an_outdated_member(peers, is_left_out):
     store, server = KeyValueStore(), ScriptedServer(outcome=Overloaded("busy"))
     server.consensus = SimpleNamespace(has_unstarted_voters=False)
     gate = VersionGate(server, store, lambda _: peers)
-    answer = ask(server, ("PUT", "/key/k?ttl=60", b"v", LOCK), store, gate=gate)
+    answer = ask(server, ("PUT", "/key/k", b"v", LOCK), store, gate=gate)
     assert answer.code == 503
     commands = [decode_command(command) for command, _ in server.proposed]
     assert [type(it) is Transaction for it in commands] == [is_left_out]

@@ -207,10 +207,13 @@ def test_watch_that_waits_for_the_date_of_its_right_is_not_cut_off(cluster):
 
 def test_grpc_lookup_that_waits_is_not_served_to_a_user_who_was_removed(cluster):
     cluster.set_users(USERS)
+    client = Client(cluster.node("c"))
+    # A connection's later calls take the shortcut.
+    first = range_call(client, "u")
+    cluster.group.until(lambda: client.settle() or first.status)
     cluster.group.cut("c")
     cluster.set_users(OTHERS, waits=False)
     cluster.put("etcd/key/k", "secret")
-    client = Client(cluster.node("c"))
     call = range_call(client, "u")
     cluster.group.heal()
     cluster.group.until(lambda: client.settle() or call.status)

@@ -5,6 +5,7 @@ from types import SimpleNamespace
 from unittest.mock import patch
 
 import pytest
+from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 
@@ -17,9 +18,11 @@ from hraftd.node.kv.codec import encode_command
 from hraftd.node.kv.commands import SetAccounts
 from hraftd.node.member_queries import MemberQueries
 from hraftd.node.web.root import Root
+from hraftd.security.users import basic_authorization
 from tests.etcd_api import kv
-from tests.etcd_api.auth import EtcdNode
-from tests.etcd_api.grpc import Client, message
+from tests.etcd_api.auth import SUFFIX, EtcdNode
+from tests.etcd_api.grpc import ELECTION, Client, message
+from tests.tools.grpc_codes import Code
 from tests.tools.servers import member
 from tests.tools.site_cluster import SiteCluster
 from tests.web import OneNode, received
@@ -168,6 +171,54 @@ def test_serializable_shortcut_needs_a_lease_only_with_users(has_users: bool) ->
     lease.callback(node.server.last_applied)
     client.wait()
     assert len(call.response[2]) == 1
+
+
+def test_shortcut_that_waits_for_a_lease_does_not_outlast_its_token() -> None:
+    node = EtcdNode()
+    node.enable()
+    client, lease, lookup = Client(node), Deferred(), message((1, b"k"))
+    assert client.call("KV/Range", lookup, token=node.root).response
+    with (
+        patch.object(node.server, "is_fresh", return_value=False),
+        patch.object(node.server, "read_barrier", return_value=lease),
+    ):
+        call = client.call("KV/Range", lookup, token=node.root)
+    accounts = node.store.accounts
+    without_key = replace(accounts, revision=accounts.revision + 1, token_key=b"")
+    node.server.propose(encode_command(SetAccounts(without_key)))
+    client.wait()
+    lease.callback(node.server.last_applied)
+    client.wait()
+    assert call.status[0] == Code.UNAUTHENTICATED
+
+
+@pytest.mark.parametrize(("level", "rounds"), [("lease", 1), ("linearizable", 2)])
+def test_lease_that_has_confirmed_a_user_also_confirms_the_read(level, rounds) -> None:
+    node = EtcdNode()
+    node.ask("PUT /key/k", "v")
+    node.enable()
+    read = f"GET /key/k?level={level}", "", f"Authorization: {node.root}"
+    with (
+        patch.object(node.server, "is_fresh", return_value=False),
+        patch.object(
+            node.server, "read_barrier", wraps=node.server.read_barrier
+        ) as ask,
+    ):
+        assert node.ask(*read).code == 200
+    assert ask.call_count == rounds
+
+
+def test_observer_of_an_election_may_send_a_password() -> None:
+    node = EtcdNode()
+    node.add_user("app", ("READ", "q", "r"))
+    node.enable()
+    for password, is_admitted in (f"app{SUFFIX}", True), ("wrong", False):
+        client = Client(node)
+        header = basic_authorization(f"app:{password}").decode()
+        call = client.call(
+            f"{ELECTION}/Observe", message((1, b"q")), authorization=header
+        )
+        assert (call.status is None) == is_admitted
 
 
 @pytest.mark.parametrize(("change", "code"), [("status", 200), ("tokens/revoke", 401)])
