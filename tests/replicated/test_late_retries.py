@@ -188,6 +188,21 @@ def test_attempt_that_a_cut_off_leader_held_does_not_run_again(
     assert cluster.state("b").runs["repeated"] == 1
 
 
+def test_leader_refuses_an_attempt_that_the_network_held_until_it_was_forgotten():
+    callers = Callers()
+    cluster = callers.cluster
+    cluster.lead("a")
+    cluster.until_checkpoint()
+    cluster.block("b", "a")
+    held = callers.send("b", "repeated")
+    cluster.run(0.05)
+    assert callers.ask("a", "repeated") == 1
+    callers.fill("a")
+    cluster.heal()
+    cluster.until(lambda: held)
+    assert cluster.state("a").runs["repeated"] == 1
+
+
 def test_suspended_member_takes_calls_at_once_if_none_has_been_forgotten():
     callers = Callers()
     cluster = callers.cluster
