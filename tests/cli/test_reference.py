@@ -44,6 +44,7 @@ TYPED = [
     ("hraftd lock a --wai", {"--wait"}),
     ("hraftd lock a -- ls --tt", set()),
     ("hraftd get --raw --le", {"--level"}),
+    ("hraftd inspect --json pyproject.t", {"pyproject.toml"}),
 ]
 
 
@@ -95,6 +96,12 @@ def test_fish_completes_commands_options_and_values(
 def test_script_loads_without_a_message(scripts: Path, shell: str) -> None:
     setup = "autoload -U compinit; compinit -u -D; " if shell == "zsh" else ""
     assert run(shell, "-c", f"{setup}source {scripts / shell} 2>&1") == ""
+
+
+def test_zsh_script_tells_flags_from_options_and_leaves_a_command_open() -> None:
+    text = "\n".join(script("zsh", all_commands()))
+    assert '"--raw[do not print a trailing newline]"' in text
+    assert '"(*)::the command' in text
 
 
 def test_zsh_loads_the_script_and_registers_the_completion(scripts: Path) -> None:

@@ -40,6 +40,23 @@ def test_options_are_separated_from_the_wrapped_command(
 
 
 @pytest.mark.parametrize(
+    ("line", "defaults"),
+    [
+        ("lock a", {"ttl": 15, "hold": 0, "grace": 10}),
+        ("run --env a", {"ready_timeout": 30, "command_timeout": 60, "debounce": 0.5}),
+        ("present a b", {"ttl": 10, "interval": 1, "command_timeout": 5, "drain": 2}),
+        ("render a b --prefix a", {"command_timeout": None, "debounce": 0.5}),
+    ],
+)
+def test_times_have_the_defaults_in_the_manual(
+    line: str, defaults: dict[str, object]
+) -> None:
+    name, *arguments = line.split()
+    options = read_options(name, [*arguments, "--", "ls"])
+    assert vars(options).items() >= {"timeout": 10, **defaults}.items()
+
+
+@pytest.mark.parametrize(
     ("line", "message"),
     [
         ("lock a", "a command is required after --"),
