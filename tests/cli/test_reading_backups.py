@@ -169,6 +169,14 @@ def test_overdue_key_has_no_time_left(deadline: int, left: float) -> None:
     assert [*read_contents(iter([first]))] == [("k", left)]
 
 
+def test_backup_that_lacks_only_an_optional_chunk_is_truncated(backup: Path) -> None:
+    optional = b"z anything"
+    whole = backup_of([*KeyValueStore().snapshot(), optional])
+    for data, status in (whole, 0), (whole.removesuffix(frame(optional)), FAILED):
+        backup.write_bytes(data)
+        assert run("inspect", backup)[0] == status
+
+
 def test_backup_that_holds_a_key_twice_is_corrupt(backup: Path) -> None:
     store = KeyValueStore()
     store.apply(1, encode_command(Set((("apple", "1"), ("apply", "2")))))

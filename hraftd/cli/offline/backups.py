@@ -28,7 +28,7 @@ from hraftd.node.gateway.backups.contents import StoredKey, StoredTTL, read_cont
 
 if TYPE_CHECKING:
     from argparse import Namespace
-    from collections.abc import AsyncIterator, Iterator
+    from collections.abc import Iterator
     from typing import BinaryIO
 
     from hraftd.cli.output import Screen
@@ -118,10 +118,6 @@ class BackupKeys:
         for item in (await self.read(None)).items:
             return VersionedValue(item.value, item.index, ttl=item.ttl)
         return None
-
-    async def items(self, prefix: str, *, level: object = None) -> AsyncIterator[Item]:
-        for item in self._after(None):
-            yield item
 
     def _page_reader(self, prefix: str, level: object) -> BackupKeys:
         return self
