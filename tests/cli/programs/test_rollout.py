@@ -329,6 +329,18 @@ def test_program_that_is_not_ready_gets_back_its_old_values(world, cache, crashe
     assert cached_value(world, cache) == "1"
 
 
+def test_old_values_get_their_time_to_be_ready_before_newer_ones_are_tried(
+    world, forced
+):
+    world.begin(f"{RUN} {READY} --ready-timeout 3s")
+    forced["ready"] = 1
+    world.type("set app/x 2")
+    finish_stopping(world)
+    world.type("set app/x 3")
+    finish_stopping(world)
+    assert (values(world), stopping(world)) == (["1"], [])
+
+
 def test_restarts_take_turns_but_a_first_start_does_not_wait(world, forced):
     for _ in range(2):
         world.begin(ROLLING)
