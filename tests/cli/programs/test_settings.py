@@ -56,6 +56,13 @@ def test_loaded_mirror_answers_without_further_requests(world):
     assert paths == []
 
 
+def test_load_fails_with_the_error_of_a_prefix(world, monkeypatch):
+    monkeypatch.setattr(Watch, "arrived", lambda _: fail(Refused("a proxy", 400)))
+    mirrors = PrefixMirrors(world.client, PREFIXES, ignore, pytest.fail)
+    with pytest.raises(Refused, match="a proxy"):
+        world.result_of(mirrors.load())
+
+
 def test_unchanged_prefix_is_not_listed_again(world, uneven, monkeypatch):
     monkeypatch.setattr(Client, "list", pytest.fail)
     assert dict(world.result_of(uneven.one_state()).keys) == {"a/k": "1"}
@@ -144,6 +151,13 @@ def test_accepted_state_is_saved_at_once_and_heartbeats_are_not_changes(world):
     change = next_change(settings)
     world.pass_time(6)
     assert not change.called
+
+
+def test_even_a_single_run_saves_the_cluster_with_its_keys(world):
+    settings = new_settings(world, follows_changes=False)
+    settings.save(world.result_of(settings.start(pytest.fail)))
+    [(_, cluster, _)] = SettingsFile(CACHE, ["a/"], [A], None).usable({}, {})
+    assert cluster == world.node.server.cluster_id
 
 
 def test_single_run_asks_once_whether_the_cluster_answers(world):
