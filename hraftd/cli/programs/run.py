@@ -249,7 +249,7 @@ class _Runner:
             if values != validated:
                 await self._validate(values)
                 validated = values
-            if self._lock is None or (self._lock.locked() and self._lock.is_held):
+            if self._lock is None or self._lock.is_held:
                 return values
             await self._acquire_lock(self._lock)
 
