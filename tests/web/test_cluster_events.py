@@ -12,6 +12,7 @@ from hraftd.client.transport.connections import Connections
 from hraftd.node.gateway.timeline import KEPT, Timeline
 from hraftd.node.web.watching.leader_report import LeaderReport
 from hraftd.raft.configuration import Server
+from tests.etcd_api import b64
 from tests.etcd_api.auth import EtcdNode
 from tests.tools.site_cluster import SiteCluster
 from tests.web import OneNode
@@ -225,3 +226,15 @@ def test_web_page_is_told_which_ranges_of_etcd_keys_its_user_may_read() -> None:
     page = Stream(nodes.nodes[0].site, "/events", f"Authorization: Bearer all{SECRET}")
     [(first, end)] = told(page)[0]["etcd"]
     assert all(first <= it < end for it in keys)
+
+
+@pytest.mark.medium
+def test_web_page_reconnects_when_an_etcd_user_gets_other_rights() -> None:
+    node = EtcdNode()
+    node.add_user("app", ("READ", "a", ""))
+    node.enable()
+    page = node.open("GET /events", "", f"Authorization: {node.login('app')}")
+    node.add_user("other")
+    assert not page.transport.disconnecting
+    node.manage("role/grant", name="app", perm={"permType": "READ", "key": b64("b")})
+    assert page.transport.disconnecting
