@@ -1,6 +1,7 @@
 """A leader checks a command against the users and kept prefixes at its log's end."""
 
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 from twisted.python.failure import Failure
@@ -11,7 +12,7 @@ from hraftd.node.gateway.writes.authorship import Authorship, author_of, lacks_a
 from hraftd.node.gateway.writes.user_check import UserCheck, has_outdated_users
 from hraftd.node.kv.codec import encode_command
 from hraftd.node.kv.codec.authors import Author
-from hraftd.node.kv.commands import KeepHistory, SetUsers
+from hraftd.node.kv.commands import JournalEntry, KeepHistory, SetUsers
 from hraftd.node.kv.store import KeyValueStore
 from hraftd.node.kv.users import StoredUsers
 from hraftd.raft.log import Log
@@ -145,3 +146,14 @@ def test_command_is_sent_with_a_revision_only_while_its_users_are_unchanged():
 )
 def test_author_is_the_user_or_else_the_address(sender, address, expected):
     assert author_of(sender, address) == expected
+
+
+@pytest.mark.parametrize("since", [None, 1])
+@pytest.mark.parametrize("has_object", [False, True])
+def test_object_checks_the_calls_that_may_be_late_attempts(has_object, since):
+    group, hosted = cluster("a"), Mock()
+    gateway = build_gateway(group.leader(), group.stores["a"], group.clock)
+    if has_object:
+        gateway.application.attach(hosted, None)
+    gateway.attempts.admit(encode_command(JournalEntry("Queue", 0, b"calls")), since)
+    assert hosted.check_journal_entry.called == (has_object and since is not None)

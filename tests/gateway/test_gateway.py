@@ -18,15 +18,18 @@ from hraftd.node.gateway.gateway import (
     _USERS_RETRIES,
     ELECTION_SECONDS,
     Gateway,
+    compact_log,
 )
 from hraftd.node.gateway.reads import Consistency, ReadLevel
 from hraftd.node.gateway.writes.outcomes import Written
 from hraftd.node.kv.codec import decode_command, encode_command
+from hraftd.node.kv.codec.authors import authors_of
 from hraftd.node.kv.commands import (
     BackupChunk,
     Delete,
     Get,
     Idempotent,
+    KeepHistory,
     Set,
     Timestamped,
     Transaction,
@@ -37,6 +40,7 @@ from hraftd.node.kv.store import KeyValueStore
 from hraftd.raft.configuration import Server, Suffrage
 from hraftd.raft.errors import NotLeader
 from hraftd.server.requests.refusals import Refusal
+from tests.server.groups import cluster
 from tests.tools.servers import ServerGroup, member
 from tests.tools.sites import build_gateway
 from tests.tools.timers import assert_quiet
@@ -99,6 +103,12 @@ class WriteTests(Scripted):
             self.clock.pump([RETRY_SECONDS] * _USERS_RETRIES)
             self.refusal(written)
             assert len(self.server.proposed) == attempts
+
+    def test_write_under_a_kept_prefix_is_signed_at_once(self) -> None:
+        self.gateway.store.apply(1, encode_command(KeepHistory("foo", True, 0)))
+        self.gateway.write(SET)
+        [(command, _)] = self.server.proposed
+        assert authors_of(command)
 
     def test_write_timeout_is_configurable(self) -> None:
         outcome = self.new_gateway(write_timeout=1.5).write(SET)
@@ -165,6 +175,8 @@ class ForwardTests(Scripted):
         for index in (1, 2):
             run_to_completion(store.apply_in_steps(index, encode_command(Set(pairs))))
         assert store.get("0") == Versioned("", 2)
+        store.on_garbage()
+        assert len(self.clock.getDelayedCalls()) == 1
         steps = 0
         while self.clock.getDelayedCalls():
             self.clock.advance(_GARBAGE_SECONDS)
@@ -452,3 +464,25 @@ class ClusterTests(SynchronousTestCase):
         # The new leader's own entry, the write, and nothing else.
         self.group.ticks(20)
         assert self.group.servers["b"].status().last_log_index == before + 2
+
+
+def test_compaction_covers_what_was_applied_even_if_a_snapshot_had_begun() -> None:
+    group = cluster("a")
+    server, disk = group.leader(), group.disk("a")
+    disk.hold("snapshot")
+    group.settled(server.take_snapshot())
+    index = group.settled(server.propose(encode_command(SET))).result.index
+    compact_log(server)
+    disk.release()
+    group.until(lambda: server.status().snapshot_index == index)
+    assert server.status().first_log_index > index
+
+
+def test_readers_see_a_ttl_run_down_between_entries() -> None:
+    group = cluster("a")
+    store = group.stores["a"]
+    gateway = build_gateway(group.leader(), store, group.clock)
+    group.settled(gateway.write(Set((("k", "v"),), 60_000)))
+    before = store.estimate_clock()
+    group.clock.advance(0.2)
+    assert store.estimate_clock() - before == pytest.approx(200, abs=5)

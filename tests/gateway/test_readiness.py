@@ -2,8 +2,10 @@
 
 from functools import partial
 from typing import TYPE_CHECKING
+from unittest.mock import Mock
 
 import pytest
+from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
 from hraftd.interfaces import ReadIndex, StorageError
@@ -16,8 +18,6 @@ from tests.tools.sites import build_gateway
 
 if TYPE_CHECKING:
     from collections.abc import Generator
-
-    from twisted.internet.defer import Deferred
 
     from hraftd.server.raft_server import RaftServer
 
@@ -53,6 +53,15 @@ class ReadinessTests(SynchronousTestCase):
         except Refusal:
             return True
         return False
+
+    def test_node_is_not_ready_before_its_object(self) -> None:
+        clock, loaded = self.group.clock, Deferred()
+        gateway = build_gateway(self.leader, self.group.stores["node0"], clock)
+        gateway.application.attach(Mock(until_ready=lambda: loaded), None)
+        asked = self.group.settled(Readiness(self.leader, gateway, clock).until_ready())
+        self.assertNoResult(asked)
+        loaded.callback(None)
+        self.successResultOf(asked)
 
     def test_connected_leader_and_follower_are_ready(self) -> None:
         follower = self.group.join("node1")

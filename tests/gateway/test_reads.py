@@ -13,6 +13,7 @@ from hraftd.common.tuning import DEFAULT_TUNING
 from hraftd.interfaces import ReadIndex
 from hraftd.node.gateway import availability
 from hraftd.node.gateway.reads import Consistency, ReadBatcher, ReadLevel
+from hraftd.server.monitoring.status import Leaderless
 from hraftd.server.requests.error_codes import ErrorCode
 from hraftd.server.requests.refusals import Refusal
 from tests.server.groups import cluster, outcome
@@ -59,6 +60,13 @@ class ReadBatcherTests(SynchronousTestCase):
     def add(self, count: int) -> list[Deferred]:
         """Queue ``count`` reads."""
         return [self.group.wait().as_deferred() for _ in range(count)]
+
+    def test_refused_reads_leave_nothing_behind(self) -> None:
+        [read] = self.add(1)
+        assert self.group.is_busy
+        self.group.refuse(Refusal(ErrorCode.STALE, "too old"))
+        self.failureResultOf(read, Refusal)
+        assert not self.group.is_busy
 
     def test_each_read_has_its_own_timeout(self) -> None:
         """Time spent waiting for the previous request counts too."""
@@ -197,3 +205,20 @@ def test_usual_read_takes_a_shortcut_only_while_the_node_is_fit(level, impair, p
         assert gateway.until_fresh(consistency).result is None
     impair(group.leader())
     assert phrase in outcome(group, gateway.until_fresh(consistency)).value.message
+
+
+@pytest.mark.parametrize(
+    "impair",
+    [lambda it: setattr(it.health, "lag", 3600), lambda it: it.lineage.withdraw()],
+)
+def test_follower_stops_serving_its_copy_once_that_is_old_or_forked(impair):
+    group = cluster("ab")
+    b = group.servers["b"]
+    gateway = build_gateway(b, group.stores["b"], group.clock)
+    group.cut("b")
+    group.until(lambda: b.status().leader is None)
+    # The lack of a leader is no reason.
+    b.health.record_leaderless(Leaderless("there is no leader"))
+    assert gateway.until_fresh(Consistency()).result is None
+    impair(b)
+    assert outcome(group, gateway.until_fresh(Consistency())).check(Refusal)

@@ -1,6 +1,7 @@
 """New commands wait until all members support them; then old servers are kept out."""
 
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 from attrs import evolve
@@ -231,6 +232,9 @@ class GateTests(GatedCluster):
     def test_version_rises_once_when_the_last_member_has_the_newest(self) -> None:
         upgrade = VersionUpgrade(self.a, self.group.stores["a"], self.gates["a"])
 
+        proposals = Mock(side_effect=self.a.propose)
+        self.patch(self.a, "propose", proposals)
+
         def entries_after_polls() -> int:
             before = self.a.consensus.log.last_index
             for _ in range(3):
@@ -243,6 +247,10 @@ class GateTests(GatedCluster):
             self.seen["a"].update(b=NEWEST_VERSION, c=version)
             assert entries_after_polls() == 0
         self.seen["a"]["c"] = NEWEST_VERSION
+        follower = Mock(leads=False)
+        VersionUpgrade(follower, self.group.stores["a"], self.gates["a"]).poll()
+        assert not proposals.called
+        assert not follower.propose.called
         # A proposal that is refused is repeated.
         self.a.health.is_draining = True
         assert entries_after_polls() == 0

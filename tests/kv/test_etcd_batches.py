@@ -17,6 +17,7 @@ from hraftd.node.kv.etcd.batches import (
     MAX_PARTS,
     EtcdBatch,
     batched_parts,
+    bytes_read,
     decode_results,
 )
 from hraftd.node.kv.etcd.commands import EtcdCommand
@@ -169,3 +170,14 @@ def test_one_command_renews_leases_as_a_command_for_each_would():
         assert values(together) == values(separate)
         ttls.update(found)
     assert ttls == {0, 1, 5}
+
+
+def test_command_may_read_exactly_the_room_of_its_batch():
+    def is_applied(read_bytes):
+        entry = batch(Put(b"a", b"v"), swap, read_bytes=read_bytes)
+        return decode_results(KeyValueStore().apply(1, entry))[1] is not None
+
+    store, swap = KeyValueStore(), Put(b"a", prev_kv=True)
+    store.apply(1, batch(Put(b"a", b"v")))
+    size = bytes_read(EtcdCommand.of(swap), store.record)
+    assert (is_applied(size), is_applied(size - 1)) == (True, False)

@@ -10,6 +10,7 @@ from hraftd.common.tuning import Tuning
 from hraftd.node.kv.codec import decode_pairs, encode_command
 from hraftd.node.kv.commands import Delete, Idempotent, Set, Transaction
 from hraftd.node.kv.etcd.layout import CREATED, KEYS
+from hraftd.node.kv.etcd.revisions import Revisions
 from hraftd.node.kv.history import _OVERHEAD, Change, History
 from hraftd.node.kv.history_index import HistoryIndex
 from hraftd.node.kv.records import encode_index, record_of
@@ -451,3 +452,9 @@ def test_reset_forgets_the_removals() -> None:
     history.record(1, ["a"], [None])
     history.forget()
     assert not history.removals.may_include("a", "", range(9))
+
+
+def test_snapshot_carries_the_latest_revision_and_the_minimum() -> None:
+    loaded = Revisions()
+    loaded.load(Revisions(last=7, minimum=5).encode())
+    assert (loaded.current(9), loaded.minimum) == (7, 5)

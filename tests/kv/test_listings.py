@@ -363,6 +363,7 @@ def test_pin_serves_its_own_page_again_but_no_earlier_one(other):
             node.page(index, "p", after, 1)
     for name in names[2], names[7]:
         node.apply(Delete(name))
+    rewrite(node, ["p/new"])
     push_out_slowly(node)
     with pytest.raises(Forgotten):
         node.page(index, "p/", "", 1000)

@@ -9,6 +9,7 @@ from hraftd.common.tuning import Tuning
 from hraftd.node.kv.batches import batched
 from hraftd.node.kv.codec import encode_command, weight_of
 from hraftd.node.kv.commands import (
+    ETCD_VERSION,
     MARKS_VERSION,
     BackupChunk,
     Batch,
@@ -24,7 +25,9 @@ from hraftd.node.kv.commands import (
     Transaction,
 )
 from hraftd.node.kv.conditions import ChangedAt
+from hraftd.node.kv.etcd.commands import EtcdCommand
 from hraftd.node.kv.etcd.layout import LEASED, LEASES
+from hraftd.node.kv.etcd.requests import Grant
 from hraftd.node.kv.records import Mark, mark_of
 from hraftd.node.kv.restoring import LeftOut
 from hraftd.node.kv.store import KeyValueStore
@@ -222,3 +225,11 @@ def test_marked_transaction_weighs_as_much_as_an_unmarked_one():
     marked = MarkedTransaction((), tuple(map(Delete, KEYS * 10)))
     weight = weight_of(encode_command(marked.unmarked()))
     assert weight_of(encode_command(marked)) == weight > 1
+
+
+def test_restore_in_an_older_log_keeps_the_clusters_leases():
+    node = Node(ETCD_VERSION)
+    node.apply(Timestamped(0, EtcdCommand.of(Grant(7, 60))))
+    node.apply(Timestamped(0, node.upload(Node(ETCD_VERSION))))
+    assert node.store.was_restored
+    assert node.store.get(f"{LEASES}7")

@@ -23,6 +23,8 @@ from hraftd.node.kv.commands import (
     Timestamped,
     Transaction,
 )
+from hraftd.node.kv.records import record_of
+from hraftd.node.kv.state import run
 from hraftd.node.kv.store import KeyValueStore
 from tests.kv.stores import restored, stores_nothing
 
@@ -97,3 +99,9 @@ def test_large_prefix_deletion_runs_incrementally_but_is_atomic() -> None:
     store.apply(4, encode_command(Set(pairs)))
     assert run_to_completion(store.apply_in_steps(5, retried)) == result
     assert len(store) == 30_002
+
+
+def test_changing_a_ttl_reports_whether_the_key_exists() -> None:
+    transaction = Transaction((), (Expire("present", 5), Expire("missing", 5)))
+    result, _ = run(transaction, 2, {"present": record_of(1, "v")}.get)
+    assert result.results == (True, False)

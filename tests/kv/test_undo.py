@@ -7,9 +7,12 @@ import pytest
 
 from hraftd.common.tuning import DEFAULT_TUNING, Tuning
 from hraftd.node.kv import undo
+from hraftd.node.kv.codec import encode_command
+from hraftd.node.kv.commands import Set
 from hraftd.node.kv.etcd.layout import CREATED, KEYS
 from hraftd.node.kv.history import History
 from hraftd.node.kv.records import INDEX_BYTES, record_of
+from hraftd.node.kv.store import KeyValueStore
 from hraftd.node.kv.undo import Forgotten, UndoLog
 
 NAME, RECORD = KEYS + "a", bytes(1000)
@@ -174,3 +177,10 @@ def test_key_had_no_record_before_the_entry_that_created_it():
     log.save(2, {NAME: record_of(2, "set earlier in the same entry")}, {})
     assert [log.record_before(index, NAME) for index in (1, 2, 3)] == [None] * 3
     assert [entry.index for entry in log.entries_between(1, 3)] == [2]
+
+
+def test_store_saves_an_etcd_change_even_if_it_has_replaced_nothing():
+    store = KeyValueStore()
+    for index, key in (2, NAME), (3, "native"):
+        store.apply(index, encode_command(Set(((key, "v"),))))
+    assert [entry.index for entry in store.undo.entries_between(0, 3)] == [2]

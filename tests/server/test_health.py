@@ -99,3 +99,17 @@ def test_staleness_counts_only_the_pauses_since_the_server_was_current() -> None
         clock.pump([0, TICK, TICK])
         assert server.health.staleness == pytest.approx(2 * TICK, abs=1.5 * TICK)
         clock.pump([10 * TICK, TICK])
+
+
+def test_staleness_is_measured_even_while_nobody_asks_for_it() -> None:
+    group = cluster()
+    b = group.servers["b"]
+    b.consensus.max_unsynced_bytes = 0
+    group.disk("b").hold()
+    write(group)
+    group.ticks(20)
+    write(group)
+    group.disk("b").finish()
+    group.ticks(4)
+    # It has applied the first write, and has lacked the second only briefly.
+    assert 0 < b.health.staleness < 10 * TICK

@@ -2,9 +2,11 @@
 
 import pytest
 from attrs import evolve
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, fail
 
 from hraftd.common.parsing import ReadLevel
+from hraftd.errors import Overloaded
+from hraftd.node.gateway.reads import STARTUP_SECONDS
 from hraftd.raft.configuration import Suffrage
 from hraftd.raft.ready import Timing
 from hraftd.server.timers import TICK
@@ -125,6 +127,37 @@ def test_restarted_node_waits_for_its_leader(cluster):
     cluster.group.heal()
     answer = cluster.wait(pending)
     assert (answer.json, fallback(answer)) == ({"k": "old"}, None)
+
+
+@pytest.mark.parametrize("query", ["", "?level=local"])
+def test_restarted_node_that_finds_no_leader_has_no_copy_to_fall_back_on(
+    cluster, query
+):
+    cluster.group.cut("b")
+    cluster.restart("b")
+    answer, ticks = read(cluster, "b", f"/key/k{query}")
+    assert (answer.code, fallback(answer)) == (503, None)
+    assert ticks * TICK == pytest.approx(STARTUP_SECONDS, abs=0.2)
+    assert read(cluster, "b", f"/key/k{query}")[0].code == 503
+
+
+def test_node_that_hears_its_leader_waits_for_its_slow_disk(cluster):
+    cluster.group.servers["b"].consensus.max_unsynced_bytes = 0
+    cluster.group.disk("b").hold()
+    cluster.group.servers["a"].propose(set_command("k", "new"))
+    cluster.group.ticks(ELECTION_TICKS + 8)
+    pending = cluster.start("b", "GET", "/key/k")
+    cluster.network.settle()
+    cluster.group.ticks(1)
+    cluster.group.disk("b").release()
+    assert cluster.wait(pending).json == {"k": "new"}
+
+
+def test_overloaded_node_with_a_leader_does_not_fall_back(cluster, monkeypatch):
+    follower = cluster.group.servers["b"]
+    monkeypatch.setattr(follower, "until_applied", lambda _: fail(Overloaded()))
+    answer, _ = read(cluster, "b", "/key/k")
+    assert (answer.code, fallback(answer)) == (503, None)
 
 
 def test_node_that_has_its_leaders_answer_waits_to_catch_up(cluster, monkeypatch):
