@@ -245,3 +245,11 @@ def test_object_redacts_its_checkpoint_but_no_other_item_of_the_journal():
         snapshot.encode_items(snapshot.JOURNAL, items), is_first=False
     )
     assert [data for _, data in snapshot.read_items(chunk, 1)] == [b"STATE", b"calls"]
+
+
+def test_second_restore_does_not_repeat_the_jump_of_the_first():
+    node, indexes = Node(), []
+    for _ in range(2):
+        node.restore(FOREIGN, KeyValueStore().snapshot())
+        indexes.append(node.gateway.applied_index)
+    assert indexes[0] < indexes[1] < 1.01 * indexes[0]

@@ -39,6 +39,7 @@ from hraftd.node.kv.results import TransactionResult
 from hraftd.node.kv.store import KeyValueStore
 from hraftd.raft.configuration import Server, Suffrage
 from hraftd.raft.errors import NotLeader
+from hraftd.server.identity.other_clusters import CLAIM_SECONDS
 from hraftd.server.requests.refusals import Refusal
 from tests.server.groups import cluster
 from tests.tools.servers import ServerGroup, member
@@ -132,6 +133,10 @@ class ForwardTests(Scripted):
         assert request == ClientRequest(encode_command(SET))
         assert seconds == 10
         assert_quiet(self.clock)
+
+    def test_response_without_an_index_offset_has_the_clients_index(self) -> None:
+        self.server.leaders_outcome = Applied(42, None)
+        assert self.successResultOf(self.gateway.write(SET)) == Written(42, None)
 
     def test_write_is_forwarded_only_if_this_server_is_not_the_leader(self) -> None:
         """After another error, it may be in the log already."""
@@ -486,3 +491,14 @@ def test_readers_see_a_ttl_run_down_between_entries() -> None:
     before = store.estimate_clock()
     group.clock.advance(0.2)
     assert store.estimate_clock() - before == pytest.approx(200, abs=5)
+
+
+def test_request_to_join_ends_the_claim_of_a_silent_cluster() -> None:
+    group = cluster("a")
+    server = group.leader()
+    gateway = build_gateway(server, group.stores["a"], group.clock)
+    server.health.record_foreign_peer("other")
+    group.clock.advance(CLAIM_SECONDS + 1)
+    assert server.health.claim
+    gateway.changes.join(member("b")).addErrback(lambda it: it.trap(Refusal))
+    assert not server.health.claim

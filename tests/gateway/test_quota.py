@@ -312,6 +312,18 @@ class QuotaTests(BatchingTestCase):
         assert not self.accepts(half)
         assert self.accepts(Transaction((), (Delete("old"), half)))
 
+    def test_entries_without_calls_share_the_room_of_one_command(self) -> None:
+        quota = self.requests["a"].quota
+        hosted = SimpleNamespace(commands_in=lambda command: {*command[-1:]} - {0})
+        self.requests["a"].application.attach(hosted, None)
+        self.a.health.free_disk_bytes = 100_000
+        unnamed, named = (
+            encode_command(JournalEntry("Queue", 0, it)) for it in (b"\0", b"x")
+        )
+        accepted = sum(quota.fits_on_full_disk(unnamed) for _ in range(200))
+        assert 0 < accepted < 200
+        assert quota.fits_on_full_disk(named)
+
     def test_command_that_fills_the_disk_leaves_room_for_other_commands(self) -> None:
         def call(name: str) -> JournalEntry:
             return JournalEntry("Queue", 0, name.encode())

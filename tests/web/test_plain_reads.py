@@ -139,6 +139,7 @@ def test_restarted_node_that_finds_no_leader_has_no_copy_to_fall_back_on(
     assert (answer.code, fallback(answer)) == (503, None)
     assert ticks * TICK == pytest.approx(STARTUP_SECONDS, abs=0.2)
     assert read(cluster, "b", f"/key/k{query}")[0].code == 503
+    assert not cluster.group.failures
 
 
 def test_node_that_hears_its_leader_waits_for_its_slow_disk(cluster):
