@@ -17,15 +17,13 @@ from secrets import token_hex
 from typing import TYPE_CHECKING
 
 from hraftd.client.errors import CONFLICT, Refused
+from hraftd.common.backup_format import MAGIC
 from hraftd.common.paths import exists, is_file
 from hraftd.security.private_files import replacing
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
     from typing import BinaryIO
-
-#: The first bytes of a backup, which are followed by its version and a line break.
-MAGIC = b"hraftd backup "
 
 #: The two lines of a backup's header are shorter than this.
 _HEADER_BYTES = 4096

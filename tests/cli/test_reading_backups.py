@@ -19,7 +19,7 @@ from hraftd.cli.exit_codes import CONDITION_FAILED, FAILED, USAGE, CommandError
 from hraftd.cli.offline import backups
 from hraftd.cli.offline.backups import BackupKeys, inspect
 from hraftd.cli.output import Screen
-from hraftd.node.gateway.backups.backup_file import (
+from hraftd.common.backup_format import (
     BackupDamaged,
     BackupHeader,
     BackupReader,

@@ -18,7 +18,7 @@ from twisted.web.server import Site
 
 from hraftd.cli.client.survey import Survey
 from hraftd.cli.exit_codes import USAGE
-from hraftd.node.gateway.backups.backup_file import keys_in
+from hraftd.node.gateway.backups.contents import keys_in
 from hraftd.node.status import ListedMember, NodeAddress, NodeStatus
 from hraftd.security.directory import make_directory
 from tests.tools.seeds import SEED

@@ -11,11 +11,14 @@ from twisted.logger import globalLogPublisher
 from hraftd.client import NotAllowed, OutcomeUnknown, Refused, Restored, Unavailable
 from tests.client import HEAD, LOST, SILENT, A, B, FakeResponse, World, busy, chunk
 from tests.client.scripts import FORBIDDEN
+from tests.tools.backups import backup_of
 
 if TYPE_CHECKING:
     from pathlib import Path
 
 END = b"0\r\n\r\n"
+
+BACKUP = backup_of(b"one", b"two")
 
 NO_ROOM = FakeResponse(503, {"error": "no room", "code": "unavailable"})
 
@@ -35,8 +38,8 @@ def test_backup_skips_a_node_with_a_hung_disk() -> None:
     world = World(A, B)
     hung = {"me": {"id": "a"}, "slow": [{"problem": "hung_disk", "id": "a"}]}
     world[A].otherwise = FakeResponse(200, hung)
-    world[B].otherwise = serving(HEAD + chunk(b"one") + END)
-    assert world.result_of(world.client.backup(lambda piece: None)) == 3
+    world[B].otherwise = serving(HEAD + chunk(BACKUP) + END)
+    assert world.result_of(world.client.backup(lambda piece: None)) == len(BACKUP)
 
 
 @pytest.mark.parametrize("others_say", [None, "there is no leader"])
@@ -44,10 +47,10 @@ def test_backup_skips_a_node_with_a_hung_disk() -> None:
 def test_backup_skips_a_removed_node(order: tuple[str, str], others_say: str) -> None:
     world = World(*order)
     world[A].otherwise = FakeResponse(200, {"role": "removed", "leaderless": "removed"})
-    backup = serving(HEAD + chunk(b"one") + END)
+    backup = serving(HEAD + chunk(BACKUP) + END)
     status = FakeResponse(200, {"role": "follower", "leaderless": others_say})
     world[B].otherwise = lambda one: status if one.target == "/status" else backup(one)
-    assert world.result_of(world.client.backup(lambda piece: None)) == len(b"one")
+    assert world.result_of(world.client.backup(lambda piece: None)) == len(BACKUP)
 
 
 def test_denial_fails_a_backup_only_if_no_node_has_another_reason() -> None:
@@ -68,9 +71,9 @@ def test_backup_goes_on_only_to_nodes_of_the_same_cluster(cluster: str) -> None:
     status = FakeResponse(200, {"cluster": "ours"}, {"Hraftd-Cluster": "ours"})
     world[A].otherwise = lambda one: status if one.target == "/status" else NO_ROOM
     world[B].script.append(FakeResponse(200, {"cluster": cluster}))
-    world[B].otherwise = HEAD + chunk(b"one") + END
+    world[B].otherwise = HEAD + chunk(BACKUP) + END
     if cluster == "ours":
-        assert world.result_of(world.client.backup(len)) == len(b"one")
+        assert world.result_of(world.client.backup(len)) == len(BACKUP)
     else:
         with pytest.raises(Unavailable, match="no room"):
             world.result_of(world.client.backup(len))
@@ -81,20 +84,20 @@ def test_backup_file_is_synced_outside_the_reactors_thread(tmp_path: Path) -> No
     pool = SimpleNamespace(callInThreadWithCallback=lambda *job: jobs.append(job))
     world.clock.getThreadPool = lambda: pool
     world.clock.callFromThread = lambda function, *arguments: function(*arguments)
-    world[A].otherwise = serving(HEAD + chunk(b"one") + END)
+    world[A].otherwise = serving(HEAD + chunk(BACKUP) + END)
     backup = world.client.backup(path)
     world.until(lambda: bool(jobs), 1)
     assert not path.exists()
     [(report, work)] = jobs
     report(True, work())
-    assert world.result_of(backup) == len(b"one")
-    assert path.read_bytes() == b"one"
+    assert world.result_of(backup) == len(BACKUP)
+    assert path.read_bytes() == BACKUP
 
 
 def test_backup_waits_for_a_slow_consumer() -> None:
     """Neither the next chunk nor the end is delivered until the consumer is ready."""
     world = World(A)
-    world[A].otherwise = serving(HEAD + chunk(b"one"))
+    world[A].otherwise = serving(HEAD + chunk(BACKUP))
     writing: list[Deferred[None]] = []
 
     def write(piece: bytes) -> Deferred[None]:
@@ -109,13 +112,13 @@ def test_backup_waits_for_a_slow_consumer() -> None:
     world.pass_time()
     assert not backup.called
     writing[0].callback(None)
-    assert world.result_of(backup) == 3
+    assert world.result_of(backup) == len(BACKUP)
 
 
 @pytest.mark.parametrize("end", ["lost", "silent"])
 def test_truncated_backup_is_an_error(end: str) -> None:
     world = World(A)
-    world[A].otherwise = serving(HEAD + chunk(b"one"))
+    world[A].otherwise = serving(HEAD + chunk(BACKUP))
     backup = world.client.backup(lambda piece: None, timeout=5)
     world.pass_time(1)
     if end == "lost":
@@ -126,10 +129,26 @@ def test_truncated_backup_is_an_error(end: str) -> None:
     assert not [one for one in world[A].open if one.data]
 
 
+def test_only_an_intact_backup_replaces_the_previous_one(tmp_path: Path) -> None:
+    """A proxy may end a response normally although the node has broken it off."""
+    (path := tmp_path / "backup").write_bytes(previous := backup_of(b"old"))
+    world = World(A)
+    truncated = (BACKUP[:end] for end in range(0, len(BACKUP), 3))
+    for body in *truncated, BACKUP[:-1], BACKUP[:-1] + b"!", BACKUP * 2, b"OK\n":
+        headers = {"Content-Type": "application/octet-stream"}
+        world[A].otherwise = FakeResponse(200, body, headers)
+        with pytest.raises(Unavailable, match="backup"):
+            world.result_of(world.client.backup(path, endpoint=A))
+        assert [it.read_bytes() for it in tmp_path.iterdir()] == [previous]
+    world[A].otherwise = FakeResponse(200, BACKUP, {"Content-Type": "text/html"})
+    world.result_of(world.client.backup(path, endpoint=A))
+    assert path.read_bytes() == BACKUP
+
+
 def test_cancelling_a_backup_closes_the_connection() -> None:
     """The node holds on to a snapshot for as long as a backup is running."""
     world = World(A)
-    world[A].otherwise = serving(HEAD + chunk(b"one"))
+    world[A].otherwise = serving(HEAD + chunk(BACKUP))
     backup = world.client.backup(lambda piece: None)
     world.pass_time(1)
     connection = world[A].open[-1]

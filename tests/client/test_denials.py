@@ -5,6 +5,7 @@ import pytest
 from hraftd.client import NotAllowed, NotAuthenticated, Refused, Unavailable
 from tests.client import HEAD, LOST, A, B, C, FakeResponse, World, chunk, done, found
 from tests.client.scripts import FORBIDDEN, FORWARDED, follower_of
+from tests.tools.backups import backup_of
 
 UNKNOWN = FakeResponse(401, {"error": "wrong", "code": "not_authenticated"})
 THROTTLED = FakeResponse(429, {"error": "too many", "code": "login_throttled"})
@@ -75,13 +76,14 @@ def test_denial_is_final_for_a_call_that_names_its_node():
 @pytest.mark.parametrize("is_allowed", [True, False])
 def test_backup_tries_another_node_after_a_denial(is_allowed):
     world = World(A, B)
-    backup = HEAD + chunk(b"data") + chunk(b"") if is_allowed else FORBIDDEN
+    data = backup_of(b"data")
+    backup = HEAD + chunk(data) + chunk(b"") if is_allowed else FORBIDDEN
     for address, answer in (A, FORBIDDEN), (B, backup):
         world[address].otherwise = lambda asked, answer=answer: (
             answer if "/backup" in asked.target else FakeResponse(200, {"role": "x"})
         )
     if is_allowed:
-        assert world.result_of(world.client.backup(len)) == len(b"data")
+        assert world.result_of(world.client.backup(len)) == len(data)
     else:
         with pytest.raises(NotAllowed):
             world.result_of(world.client.backup(len))

@@ -7,11 +7,11 @@ from attrs import evolve
 from twisted.internet.defer import Deferred, fail
 from twisted.internet.task import Clock
 
+from hraftd.common.backup_format import BackupHeader, BackupReader
 from hraftd.common.causes import Cause
 from hraftd.common.steps import STEP_DELAY_SECONDS, run_to_completion
 from hraftd.common.tuning import Tuning
 from hraftd.interfaces import StorageError
-from hraftd.node.gateway.backups.backup_file import BackupHeader, BackupReader
 from hraftd.node.gateway.backups.origin import has_lasting_keys, origins_after
 from hraftd.node.gateway.backups.redaction import Redaction
 from hraftd.node.gateway.backups.streaming import Backups

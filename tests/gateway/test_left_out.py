@@ -2,7 +2,7 @@
 
 import pytest
 
-from hraftd.node.gateway.backups.backup_file import BackupHeader
+from hraftd.common.backup_format import BackupHeader
 from hraftd.node.gateway.backups.left_out import aged, describe
 from hraftd.node.kv.restoring import LeftOut
 from hraftd.node.kv.snapshot_header import Header, encode_header

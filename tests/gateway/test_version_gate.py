@@ -7,6 +7,7 @@ import pytest
 from attrs import evolve
 from twisted.internet.defer import Deferred
 
+from hraftd.common.backup_format import BackupHeader
 from hraftd.common.releases import (
     BASELINE_VERSION,
     CURRENT,
@@ -15,7 +16,6 @@ from hraftd.common.releases import (
     PeerVersion,
 )
 from hraftd.errors import Overloaded
-from hraftd.node.gateway.backups.backup_file import BackupHeader
 from hraftd.node.gateway.backups.streaming import Backups
 from hraftd.node.gateway.forwarding import OnFollower
 from hraftd.node.gateway.gateway import Gateway

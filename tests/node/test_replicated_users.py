@@ -94,12 +94,8 @@ class Cluster(ReplicatedUsers):
         return self.nodes[name].gateway.store
 
     def backup(self):
-        rest = self.ask_as(self.admin, "a", "GET /backup").received
-        rest = rest.partition(b"\r\n\r\n")[2]
-        data = b""
-        while size := int((parts := rest.partition(b"\r\n"))[0], 16):
-            data, rest = data + parts[2][:size], parts[2][size + 2 :]
-        return data
+        response = self.ask_as(self.admin, "a", "GET /backup").received
+        return response.partition(b"\r\n\r\n")[2]
 
     def restore(self, data):
         """Restore a backup, and return the warnings."""

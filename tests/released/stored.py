@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from hraftd.node.gateway.backups.backup_file import BackupReader
+from hraftd.common.backup_format import BackupReader
 from hraftd.node.kv.store import KeyValueStore
 from hraftd.replicated import Member
 from tests.integration.releases import before

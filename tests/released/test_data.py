@@ -19,7 +19,7 @@ from urllib.parse import quote
 import pytest
 from attrs import evolve
 
-from hraftd.node.gateway.backups.backup_file import BackupReader
+from hraftd.common.backup_format import BackupReader
 from hraftd.node.kv.codec import decode_command, encode_command
 from hraftd.node.kv.commands import BackupChunk, Timestamped
 from hraftd.node.kv.records import Versioned

@@ -4,7 +4,7 @@ from dataclasses import dataclass
 
 import pytest
 
-from hraftd.node.gateway.backups.backup_file import BackupHeader, frame
+from hraftd.common.backup_format import BackupHeader, frame
 from hraftd.raft.messages import Piece
 from hraftd.replicated import OutcomeUnknown, Unavailable, command
 from hraftd.replicated.checkpoints.checksum_reports import ChecksumReports

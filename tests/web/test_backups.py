@@ -9,7 +9,7 @@ from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
 
-from hraftd.node.gateway.backups.backup_file import BackupReader
+from hraftd.common.backup_format import BackupReader
 from hraftd.node.gateway.backups.streaming import RestoreUpload
 from hraftd.node.kv.codec import encode_command
 from hraftd.node.kv.commands import Delete, Set
@@ -120,8 +120,11 @@ class SlowClientTests(SynchronousTestCase):
             self.channel.pauseProducing()
             self.clock.pump([0.025] * 4)
         self.channel.resumeProducing()
-        self.until(lambda: self.transport.value().endswith(b"0\r\n\r\n"))
-        assert self.received() > whole
+        self.until(lambda: not self.channel.requests)
+        head, _, body = self.transport.value().partition(b"\r\n\r\n")
+        assert len(body) > whole
+        # Behind some proxies, only the length reveals a truncated download.
+        assert b"Content-Length: %d" % len(body) in head.split(b"\r\n")
         assert not self.transport.disconnecting
 
     def test_stalled_client_is_disconnected(self) -> None:

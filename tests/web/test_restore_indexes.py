@@ -10,10 +10,10 @@ from twisted.internet.defer import fail
 from twisted.internet.task import deferLater
 from twisted.logger import capturedLogs, formatEvent
 
+from hraftd.common.backup_format import BackupReader
 from hraftd.common.tuning import SharedTuning, Tuning
 from hraftd.errors import DiskStalled, Overloaded, Stopped
 from hraftd.node.gateway.backups import streaming as backups
-from hraftd.node.gateway.backups.backup_file import BackupReader
 from hraftd.node.gateway.backups.streaming import RestoreUpload
 from hraftd.node.kv.store import KeyValueStore
 from hraftd.raft.messages import AppendEntries

@@ -211,8 +211,9 @@ class ResumeTests(Watched):
     def test_restoring_a_backup_ends_all_watches(self) -> None:
         """Clients have to list the keys again."""
         self.put(a="1")
-        backup = self.watch("/backup")
+        download = self.browser.start("GET", "/backup")
         self.browser.network.settle(*[0.025] * 20)
+        backup = self.successResultOf(download)
         stream = self.watch()
         place = self.put(a="2")
         restored = self.browser.start("POST", "/restore", backup.body)

@@ -15,12 +15,10 @@ from typing import TYPE_CHECKING, cast
 
 from hraftd.cli.exit_codes import DONE, FAILED, USAGE, CommandError
 from hraftd.cli.output import count_keys, writing
-from hraftd.client.backup_files import MAGIC, replacing_backup
+from hraftd.client.backup_files import replacing_backup
+from hraftd.common.backup_format import BEGINNING_BYTES, MAGIC
 from hraftd.common.paths import exists, is_dir, is_file
-from hraftd.node.gateway.backups.backup_file import (
-    BEGINNING_BYTES,
-    keys_in,
-)
+from hraftd.node.gateway.backups.contents import keys_in
 
 if TYPE_CHECKING:
     from argparse import Namespace

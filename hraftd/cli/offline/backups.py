@@ -23,7 +23,7 @@ from hraftd.cli.client.backup import HEADER_BYTES, check_header
 from hraftd.cli.exit_codes import DONE, FAILED, USAGE, CommandError
 from hraftd.cli.output import count_keys
 from hraftd.client import Item, Page, VersionedValue
-from hraftd.node.gateway.backups.backup_file import BackupDamaged, BackupReader
+from hraftd.common.backup_format import BackupDamaged, BackupReader
 from hraftd.node.gateway.backups.contents import StoredKey, StoredTTL, read_contents
 
 if TYPE_CHECKING:

@@ -42,7 +42,6 @@ __all__ = [
     "Refusal",
     "Reply",
     "answer",
-    "as_stream",
     "attach",
     "begin_events",
     "error_content",
@@ -186,12 +185,14 @@ def raw_answer(request: Reply, code: int, kind: bytes, body: bytes) -> bytes:
     return body
 
 
-def attach(request: Request, name: str) -> None:
-    """Set the status and headers for a file download of unknown length."""
+def attach(request: Request, name: str, length: int) -> None:
+    """Set the status and headers for the download of a file."""
     request.setResponseCode(200)
     request.setHeader(b"Server", b"hraftd")
     request.setHeader(b"Cache-Control", REVALIDATE)
     request.setHeader(b"Content-Type", b"application/octet-stream")
+    # A proxy that speaks HTTP/1.0 could not otherwise tell a truncated response.
+    request.setHeader(b"Content-Length", b"%d" % length)
     disposition = f'attachment; filename="{name}"'
     request.setHeader(b"Content-Disposition", disposition.encode("ascii"))
 
@@ -202,18 +203,14 @@ def begin_events(request: Reply) -> None:
     request.setHeader(b"Content-Type", b"text/event-stream")
     unbuffered(request)
     if request.method == b"HEAD":
-        as_stream(request)
+        # This matches the streamed GET.
+        request.setHeader(b"Transfer-Encoding", b"chunked")
 
 
 def unbuffered(request: Reply) -> None:
     """Keep caches from storing a stream, and nginx from buffering it."""
     request.setHeader(b"Cache-Control", b"no-store")
     request.setHeader(b"X-Accel-Buffering", b"no")
-
-
-def as_stream(request: Reply) -> None:
-    """Mark a ``HEAD`` response as chunked, to match the streamed ``GET``."""
-    request.setHeader(b"Transfer-Encoding", b"chunked")
 
 
 def tag(request: Reply, index: int) -> None:

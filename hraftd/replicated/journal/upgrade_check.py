@@ -16,10 +16,10 @@ from typing import TYPE_CHECKING
 
 from attrs import frozen
 
+from hraftd.common.backup_format import BackupReader
 from hraftd.common.paths import is_dir
 from hraftd.common.tuning import DEFAULT_TUNING
 from hraftd.interfaces import StorageError
-from hraftd.node.gateway.backups.backup_file import BackupReader
 from hraftd.node.kv.store import KeyValueStore
 from hraftd.node.recovery import CannotRecover, stopped_node
 from hraftd.raft.configuration import Configuration

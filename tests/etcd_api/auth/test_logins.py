@@ -10,7 +10,7 @@ from cryptography.hazmat.primitives.asymmetric import ed25519
 from cryptography.hazmat.primitives.serialization import Encoding
 from twisted.logger import capturedLogs, formatEvent
 
-from hraftd.node.gateway.backups.backup_file import BackupReader
+from hraftd.common.backup_format import BackupReader
 from hraftd.node.kv.accounts import MAX_BYTES, Account
 from hraftd.node.kv.commands import SetAccounts
 from hraftd.node.kv.snapshot import accounts_in

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections import Counter
 from typing import TYPE_CHECKING, NamedTuple
 
+from hraftd.common.backup_format import BackupDamaged, first_chunk
 from hraftd.common.encoding.entries import CodecError
-from hraftd.node.gateway.backups.backup_file import BackupDamaged
 from hraftd.node.kv import snapshot
 from hraftd.node.kv.records import INDEX_BYTES, Mark, index_and_value, mark_of
 from hraftd.node.kv.snapshot_header import read_header
@@ -40,6 +40,14 @@ class StoredTTL(NamedTuple):
 
     key: str
     seconds: float
+
+
+def keys_in(beginning: bytes) -> int | None:
+    """Return how many keys a backup holds; ``None`` if its format is not known."""
+    try:
+        return read_header(first_chunk(beginning) or b"")[0].keys
+    except CodecError:
+        return None
 
 
 def read_contents(chunks: Iterator[bytes]) -> Iterator[StoredKey | StoredTTL]:

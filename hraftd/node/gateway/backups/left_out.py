@@ -17,7 +17,7 @@ from hraftd.node.kv.snapshot_header import encode_header, read_header
 from hraftd.node.kv.ttl import MAX_MILLISECONDS
 
 if TYPE_CHECKING:
-    from hraftd.node.gateway.backups.backup_file import BackupHeader
+    from hraftd.common.backup_format import BackupHeader
     from hraftd.node.kv.restoring import LeftOut
 
 _HOW_TO_RESUME = (

@@ -25,7 +25,7 @@ from hraftd.server.identity.cluster_ids import ClusterId
 if TYPE_CHECKING:
     from collections.abc import Generator
 
-    from hraftd.node.gateway.backups.backup_file import BackupHeader
+    from hraftd.common.backup_format import BackupHeader
     from hraftd.node.kv.store import KeyValueStore
 
 #: How many origins fit into the name of a restore. The oldest are forgotten first.

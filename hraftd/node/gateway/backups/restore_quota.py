@@ -23,7 +23,7 @@ from hraftd.server.requests.refusals import Refusal
 if TYPE_CHECKING:
     from twisted.internet.interfaces import IReactorTime
 
-    from hraftd.node.gateway.backups.backup_file import BackupHeader
+    from hraftd.common.backup_format import BackupHeader
     from hraftd.node.gateway.gateway import Gateway
 
 

@@ -24,16 +24,17 @@ from struct import Struct
 
 from attrs import asdict, frozen
 
-from hraftd.common.encoding.entries import CodecError
-from hraftd.node.kv.snapshot_header import read_header
-from hraftd.raft.snapshot_digest import DIGEST_BYTES
+#: The first bytes of a backup, which are followed by its version and a line break.
+MAGIC = b"hraftd backup "
 
-_FIRST_LINE = b"hraftd backup 1\n"
+_FIRST_LINE = MAGIC + b"1\n"
+
+_DIGEST_BYTES = 32
 
 #: The size limit for the two header lines together. Real headers are far shorter.
 _MAX_HEADER_BYTES = 4096
 
-#: How much of a backup :func:`keys_in` needs.
+#: Enough of a backup for its own header, and for the header of its snapshot.
 BEGINNING_BYTES = 2 * _MAX_HEADER_BYTES
 
 #: The size limit for a chunk. Keys and values within their limits never reach it.
@@ -106,7 +107,7 @@ class BackupHeader:
                     max(index, data_bytes) < _MAX_INDEX
                     and size > 0
                     and min(time, clock) >= 0
-                    and len(digest) == 2 * DIGEST_BYTES
+                    and len(digest) == 2 * _DIGEST_BYTES
                     and all(map(_ORIGIN.fullmatch, origins))
                 ):
                     return cls(
@@ -131,15 +132,17 @@ def frame(chunk: bytes) -> bytes:
     return _LENGTH.pack(len(chunk)) + chunk
 
 
-def keys_in(beginning: bytes) -> int | None:
-    """Return how many keys a backup holds; ``None`` if its format is not known."""
+def framed_length(chunk: bytes) -> int:
+    """Return the length of a chunk together with its prefix."""
+    return _LENGTH.size + len(chunk)
+
+
+def first_chunk(beginning: bytes) -> bytes | None:
+    """Return the start of a backup's first chunk; ``None`` for another format."""
     if not beginning.startswith(_FIRST_LINE):
         return None
     _, _, chunks = beginning.removeprefix(_FIRST_LINE).partition(b"\n")
-    try:
-        return read_header(chunks[_LENGTH.size :])[0].keys
-    except CodecError:
-        return None
+    return chunks[_LENGTH.size :]
 
 
 class BackupReader:
@@ -153,7 +156,7 @@ class BackupReader:
         self.header: BackupHeader | None = None
         self._buffer = bytearray()
         self._size = 0
-        self._digest = blake2b(digest_size=DIGEST_BYTES)
+        self._digest = blake2b(digest_size=_DIGEST_BYTES)
 
     def feed(self, data: bytes) -> list[bytes]:
         """

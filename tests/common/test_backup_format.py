@@ -1,29 +1,18 @@
 """The backup file format: only complete, undamaged backups are accepted."""
 
-from hashlib import blake2b
 from itertools import pairwise
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from hraftd.node.gateway.backups.backup_file import (
+from hraftd.common.backup_format import (
     MAX_CHUNK_BYTES,
     BackupDamaged,
-    BackupHeader,
     BackupReader,
     frame,
 )
-
-
-def header_of(*pieces: bytes) -> BackupHeader:
-    content = b"".join(pieces)
-    digest = blake2b(content, digest_size=32).digest()
-    return BackupHeader("cluster", 42, 3, len(content), digest)
-
-
-def backup_of(*pieces: bytes) -> bytes:
-    return header_of(*pieces).encode() + b"".join(map(frame, pieces))
+from tests.tools.backups import backup_of, header_of
 
 
 def read(*parts: bytes) -> list[bytes]:
