@@ -311,6 +311,19 @@ def test_slow_boot_gives_the_new_values_a_second_try(
     assert (values(world), stopping(world)) == ([final], [])
 
 
+def test_values_that_crash_at_their_second_try_get_no_third(world, cache):
+    fill_cache(world, cache)
+    world.type("set app/x unready")
+    world.begin(f"{RUN} {READY} --ready-timeout 3s {cache}")
+    world.settle()
+    for _ in range(2):
+        finish_stopping(world)
+    assert values(world) == ["unready"]
+    world.end_program(1)
+    assert "restarting it with the old values" in world.errors
+    assert (values(world), stopping(world)) == (["1"], [])
+
+
 @pytest.mark.parametrize("crashes", [False, True])
 def test_program_that_is_not_ready_gets_back_its_old_values(world, cache, crashes):
     world.begin(f"{ROLLING} {cache}")
@@ -394,7 +407,9 @@ def test_lock_that_was_lost_is_acquired_again_for_the_next_restart(world, forced
     world.type("set lock other --ttl 1h")
     world.settle(4)
     world.type("set app/x 3")
-    assert world.errors.endswith("waiting for the lock 'lock' before a restart\n")
+    assert (world.errors.count("waiting for the lock"), stopping(world)) == (1, [])
+    world.type("delete lock")
+    assert stopping(world)
 
 
 def test_lock_that_cannot_be_acquired_is_tried_again(world):
@@ -417,6 +432,15 @@ def test_cache_follows_a_renamed_key_once_the_program_is_ready(
     forced.clear()
     world.settle()
     assert b"app/X" in (tmp_path / "cache").read_bytes()
+
+
+def test_rollback_does_not_undo_a_rename_in_the_cache(world, cache, tmp_path):
+    world.begin(f"{RUN} {READY} {cache}")
+    world.type("set app/X 1", "delete app/x")
+    world.type("set app/X unready")
+    finish_stopping(world)
+    world.end_program(1)
+    assert b"app/x" not in (tmp_path / "cache").read_bytes()
 
 
 @pytest.mark.parametrize("line", [f"{RUN} {READY}", f"present a b {CHECK}"])
