@@ -462,6 +462,7 @@ def test_program_is_checked_only_once_its_process_exists(world, monkeypatch, lin
 def test_program_that_exits_while_it_waits_leaves_the_queue(world):
     world.shell.run("set app/lock other --ttl 1h")
     world.begin(ROLLING)
+    assert "LOCK" not in world.programs[0].environment
     world.type("set app/x 2")
     assert "waiting for the lock" in world.errors
     world.end_program(7)
