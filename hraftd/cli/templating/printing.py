@@ -7,6 +7,8 @@ from typing import TYPE_CHECKING, Any, NoReturn
 
 from jinja2 import Undefined
 
+from hraftd.cli.templating.values import Value
+
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
@@ -60,7 +62,7 @@ def format_argument(value: object) -> object:
 
 def modulo(left: Any, right: Any) -> Any:
     """Evaluate ``%``, which formats if there is text on its left."""
-    if not isinstance(left, str) or "%" not in str(left):
+    if not isinstance(left, str) or (isinstance(left, Value) and "%" not in str(left)):
         return left % right
     if isinstance(right, tuple):
         return str.__mod__(left, tuple(map(format_argument, right)))

@@ -259,6 +259,7 @@ def test_expression(expression, expected):
         ("keys.host | items | list", "| from_json"),
         ("keys.port * 2", "| int"),
         ("keys.port % 2", "| int"),
+        ('"a" % keys.port', "not all arguments converted"),
         ("keys.port + keys.workers", "| int"),
         ("[keys.port, keys.workers] | max", "| int"),
         ('{8080: "x"}.get(keys.port, "y")', "| int"),
