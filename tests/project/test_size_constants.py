@@ -27,7 +27,6 @@ NOT_A_SIZE = re.compile(r"(SECONDS|TICKS|POLLS|TTL|VERSION|FORMAT|FACTOR)$")
 #: The constants that are not tuned, by reason.
 NOT_TUNED = {
     "not a size, but a code, an index or a time": """
-        common.backup_format._MAX_INDEX
         node.gateway.backups.streaming.MIN_JUMP
         node.gateway.gateway._USERS_RETRIES
         node.kv.etcd.leases.MAX_STEP
@@ -45,7 +44,6 @@ NOT_TUNED = {
         server.monitoring.round_trips._POLLS_PER_PERIOD
     """,
     "a fact about a format or a kind of request": """
-        common.backup_format.BEGINNING_BYTES
         node.kv.codec.authors._FIELDS
         node.kv.codec.headers.STAMP_BYTES
         node.kv.commands.DIGEST_BYTES
@@ -89,8 +87,6 @@ NOT_TUNED = {
         server.snapshots.lifecycle.ENTRY_BYTES
     """,
     "a limit on input: beyond it there is only a refusal, and within it a promise": """
-        common.backup_format.MAX_CHUNK_BYTES
-        common.backup_format._MAX_HEADER_BYTES
         node.kv.accounts.MAX_BYTES
         node.kv.accounts.MAX_ROLES
         node.kv.accounts.MAX_USERS
