@@ -325,7 +325,7 @@ def test_directory_without_the_users_can_change_those_of_the_cluster(site):
 def test_file_that_has_repeated_the_clusters_change_is_marked(site):
     succeed("user dir --set-rights old write")
     adopted = site.file.with_suffix(".old").read_text()
-    site.file.write_text(adopted.replace(" read\n", " write\n"))
+    site.file.write_text(adopted.replace(" read\n", " write\n"), newline="")
     assert run("user dir app").err == ""
     assert site.file.read_text() == MARKER
 

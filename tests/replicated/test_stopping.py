@@ -235,4 +235,5 @@ def test_change_by_a_query_is_reported_at_the_stop(options, calls, change):
     with capturedLogs() as events, Member(Counter, **options) as member:
         member.read(lambda counter: setattr(counter, "total", counter.total + change))
     text = "".join(map(formatEvent, events))
-    assert text.count("Counter.total was changed outside a command") == change
+    # A checkpoint that happens to come first reports the change too.
+    assert ("Counter.total was changed outside a command" in text) == bool(change)

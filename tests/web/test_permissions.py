@@ -303,7 +303,8 @@ def test_restore_is_aborted_if_the_admin_password_changes() -> None:
     download = nodes.connect()[0]
     download.send(request("GET /backup", "admin"))
     download.node.clock.pump([0.025] * 20)
-    chunks = download.transport.value().partition(b"\r\n\r\n")[2]
+    backup = download.transport.value().partition(b"\r\n\r\n")[2]
+    chunks = b"%x\r\n%b\r\n0\r\n\r\n" % (len(backup), backup)
     head = request("POST /restore", "admin", "", "Transfer-Encoding: chunked")
     for node, connection in zip(nodes.nodes, nodes.connect(), strict=True):
         nodes.directory.change()

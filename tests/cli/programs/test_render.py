@@ -33,7 +33,7 @@ VALIDATE = f"--validate {quote(f'{PROGRAM} {{}}')}"
 @pytest.fixture(autouse=True)
 def directory(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    Path("site.j2").write_text('server {{ keys["upstream/host"] }};\n')
+    Path("site.j2").write_bytes(b'server {{ keys["upstream/host"] }};\n')
 
 
 def test_missing_key_or_an_empty_prefix_keeps_the_old_file(world):
