@@ -12,17 +12,22 @@ import pytest
 
 from hraftd.cli.offline.members_file import read_members
 from hraftd.common.markers import MarkerFile
+from hraftd.common.spelling import EITHER, NATIVE
 from hraftd.common.tuning import Tuning
 from hraftd.interfaces import StorageError
+from hraftd.node.kv.accounts import Accounts
 from hraftd.node.kv.codec import encode_command
 from hraftd.node.kv.commands import (
     BackupChunk,
     Delete,
+    KeepHistory,
     RequireVersion,
     Set,
+    SetAccounts,
     Timestamped,
 )
 from hraftd.node.kv.indexes import MAY_BE_LOST
+from hraftd.node.kv.scopes import Scope
 from hraftd.node.kv.store import KeyValueStore, Versioned
 from hraftd.node.recovery import CannotRecover, stopped_node
 from hraftd.raft.configuration import Configuration, Server, Suffrage
@@ -287,6 +292,37 @@ def test_recovered_node_keeps_all_data_and_gets_the_new_members_and_a_higher_ter
         stored.cluster_id,
     )
     assert state_of(stored) == STATE
+
+
+def append(data_dir: Path, command: Any) -> None:
+    with closing(Database(data_dir, NODE)) as database:
+        database.open()
+        entry = Entry(LAST_INDEX + 1, LAST_TERM, encode_command(command))
+        database.write(None, (entry,), None)
+
+
+def test_lasting_history_is_incomplete_before_a_recovery(data_dir: Path) -> None:
+    """The lost majority may have committed changes that this node never saw."""
+    append(data_dir, KeepHistory("app/", True, NOW))
+    with stopped_node(data_dir) as node:
+        node.replace_members(ALONE, NOW)
+    with stopped_node(data_dir) as node:
+        assert node.store.lasting.complete_after(Scope("app/")).at == INDEX
+
+
+@pytest.mark.parametrize("trace", ["none", "marker", "key", "users"])
+def test_advice_names_etcds_flags_only_if_the_node_may_use_them(
+    data_dir: Path, trace: str
+) -> None:
+    match trace:
+        case "marker":
+            MarkerFile(data_dir, "etcd-flags").write()
+        case "key":
+            append(data_dir, Set((("etcd/k", "v"),)))
+        case "users":
+            append(data_dir, SetAccounts(Accounts(revision=2)))
+    with stopped_node(data_dir) as node:
+        assert node.spelling is (NATIVE if trace == "none" else EITHER)
 
 
 def recovered(data_dir: Path, members: list[Server], now: float) -> tuple[int, int]:
