@@ -223,7 +223,7 @@ def test_schedule_fails_if_a_custom_check_raises() -> None:
 def test_excessive_clock_drift_causes_a_stale_lease_read() -> None:
     """With no more drift than leaders assume, no read is stale."""
     only = ("isolate leader", "transfer")
-    Schedule(113, seconds=5.0, servers=3, only=only, drift=0.05).run()
+    Schedule(135, seconds=5.0, servers=3, only=only, drift=0.05).run()
     # Most schedules do not trigger it, so start with a seed that did.
     stale = r"<ReadLevel\.LEASE.* returned data older than"
-    _run_until_one_fails(stale, range(113, 113 + TRIES), only=only, drift=3.0)
+    _run_until_one_fails(stale, range(135, 135 + TRIES), only=only, drift=3.0)
