@@ -6,6 +6,7 @@ are those of the host, under an in-memory overlay that disappears with the test.
 """
 
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -53,6 +54,14 @@ _BACKUPS = sections(text_of("docs/guide/backups.rst"))
 _RECOVERY = sections(text_of("docs/reference/recovery.rst"))[
     "Recover when a majority is lost"
 ]
+_UPGRADING = text_of("docs/guide/upgrading.rst")
+
+#: Where the guide installs hraftd at first, and where an upgrade installs it.
+[_FIRST] = re.findall(r"-m venv (/opt/hraftd-\S+)", _GUIDE)
+[_NEXT] = re.findall(r"-m venv (/opt/hraftd-\S+)", _UPGRADING)
+
+#: The next release is this one under another number.
+_NEXT_VERSION = "99.0.0"
 
 #: Steps that the guide describes only in prose, keyed by the start of the next command.
 _MEANWHILE = {
@@ -71,15 +80,14 @@ _MEANWHILE = {
         {_VARIABLES.replace("app:PASSWORD", "$(cat /root/app)")}
         /opt/hraftd/bin/python -c '{_PROGRAM}'""",
     "hraftd remove": "rm -r /var/lib/hraftd/node2",
-    # The next release is this one under another number.
-    "mkdir /opt/hraftd-2.1.0": """
-        sed -i 's/^__version__ = .*/__version__ = "1.99.0"/' hraftd/__init__.py""",
+    f"mkdir {_NEXT}": f"""
+        sed -i '/^__version__ = /s/".*"/"{_NEXT_VERSION}"/' hraftd/__init__.py""",
     # The test skipped the dependencies, which are slow to install a second time.
-    "ln -sfT /opt/hraftd-2.1.0": """
-        cd /opt/hraftd-2.0.0
+    f"ln -sfT {_NEXT}": f"""
+        cd {_FIRST}
         for each in lib/*/site-packages/*; do
             case $each in */hraftd*) continue;; esac
-            cp -rlu "$each" "../hraftd-2.1.0/${each%/*}"
+            cp -rlu "$each" "{_NEXT}/${{each%/*}}"
         done""",
     "systemctl stop hraftd@node0": "systemctl stop hraftd@node1 hraftd@node2",
 }
@@ -159,13 +167,13 @@ class Machine:
 )
 def test_documented_systemd_commands_work(tmp_path: Path) -> None:
     backups = _BACKUPS["Take backups"] + _BACKUPS["Restore a backup"]
-    text = _GUIDE + backups + text_of("docs/guide/upgrading.rst") + _RECOVERY
+    text = _GUIDE + backups + _UPGRADING + _RECOVERY
     machine = Machine(tmp_path)
     # The status after the setup, the replacement, the upgrade, the rollback and the
     # recovery.
     statuses = [
         *["3 of 3 members reachable; can lose 1"] * 2,
-        f"Version: {__version__} on node0, node1; 1.99.0 on node2\n",
+        f"Version: {__version__} on node0, node1; {_NEXT_VERSION} on node2\n",
         f"Version: {__version__} on node0, node1, node2\n",
         "2 of 2 members reachable",
     ]
