@@ -8,8 +8,9 @@ Also pass any names that the documents mention only in prose::
 
 To find those names, start from the previous release's ``offered.json``. Also run
 ``make_formats.py``, ``make_clusters.py``, ``make_zones.py``, ``make_course.py``,
-``make_revisions.py``, ``make_members.py`` and ``make_accounts.py``, and write a
-``program.py`` that uses what the version's manual added.
+``make_revisions.py``, ``make_members.py``, ``make_accounts.py`` and
+``make_history.py``, and write a ``program.py`` that uses what the version's manual
+added.
 
 A single node is run as a user would run it, and written to over HTTP. The other members
 never run, so they are written straight into its log by that version's own code.
