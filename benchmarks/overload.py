@@ -196,7 +196,7 @@ class Overload(Scenario):
     LABELS = {
         "capacity": "capacity, requests/s",
         "goodput": "answered in time, % of the capacity",
-        "lost_leases": "leases and locks lost",
+        "lost_leases": "leases and locks lost in all runs",
         "failed_probes": "probes that failed, %",
         "failed_calls": "small calls that failed, %",
         "elections": "elections",

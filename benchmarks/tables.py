@@ -258,6 +258,14 @@ def _systems(results: Results, scenarios: Iterable[Scenario]) -> list[str]:
     return list(dict.fromkeys(names))
 
 
+def _flood_figure(results: Results, scenario: Scenario, system: str, name: str) -> str:
+    """Return a figure's median, or the sum of the losses, which a median would hide."""
+    summary = results.summary(scenario.name, system, name)
+    if summary is not None and name == "lost_leases":
+        return str(results.total(scenario.name, system, name))
+    return _median(summary)
+
+
 def _overload(results: Results, title: str, scenarios: Sequence[Scenario]) -> Table:
     """Return a row for each measured scenario, with all systems in each cell."""
     measured = [each for each in scenarios if results.contenders(each.name)]
@@ -267,9 +275,7 @@ def _overload(results: Results, title: str, scenarios: Sequence[Scenario]) -> Ta
     for scenario in measured:
         row = [scenario.title]
         for name in labels:
-            cells = [
-                _median(results.summary(scenario.name, it, name)) for it in systems
-            ]
+            cells = [_flood_figure(results, scenario, it, name) for it in systems]
             while cells and cells[-1] == "-":
                 cells.pop()
             row.append(" / ".join(cells))

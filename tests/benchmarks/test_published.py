@@ -15,7 +15,7 @@ DOCS = ROOT / "docs" / "benchmarks"
 HINT = "run python -m benchmarks --report-only docs/benchmarks/results.json"
 
 #: The groups that have been added since the figures were published.
-NEW_GROUPS: tuple[str, ...] = ("one-at-a-time",)
+NEW_GROUPS: tuple[str, ...] = ()
 
 
 @pytest.fixture

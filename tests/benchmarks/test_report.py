@@ -18,6 +18,8 @@ from tests.benchmarks.results import everything, results, turn
 if TYPE_CHECKING:
     from pathlib import Path
 
+LOST_LEASES = "Leases and locks lost in all runs"
+
 
 def test_ratios_compare_results_from_the_same_round() -> None:
     """A round that is slow for both changes nothing; an incomplete one is ignored."""
@@ -145,11 +147,19 @@ def test_overload_has_one_row_for_each_scenario_that_was_measured() -> None:
     )
     assert table.title == "Overload: hraftd / etcd"
     head, *rows = table.rows
-    columns = [
-        head.index(it) for it in ("Capacity, requests/s", "Leases and locks lost")
-    ]
+    columns = [head.index(it) for it in ("Capacity, requests/s", LOST_LEASES)]
     cells = [[row[it] for it in columns] for row in rows]
     assert cells == [["500 / 700", "0 / 3"], ["300", ""]]
+
+
+def test_lease_that_is_lost_in_only_one_of_three_runs_is_reported() -> None:
+    runs = [
+        results(turn("overload-puts-2", "hraftd", capacity=500.0, lost_leases=lost))
+        for lost in (0, 1, 0)
+    ]
+    [table] = tables(Results.combine(runs))
+    head, row = table.rows
+    assert row[head.index(LOST_LEASES)] == "1"
 
 
 @pytest.mark.parametrize(
