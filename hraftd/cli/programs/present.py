@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from contextlib import suppress
+from math import inf
 from typing import TYPE_CHECKING
 
 from twisted.internet.defer import DeferredLock
@@ -45,6 +46,7 @@ class _Registrar:
             options.key, options.value, options.ttl, required=False
         )
         self._is_registered = False
+        self._removed_at = -inf
         #: A write is never cancelled, since the key could then outlast the program.
         self._writing = DeferredLock()
         #: What keeps the key from being set, so that it is reported only once.
@@ -60,9 +62,12 @@ class _Registrar:
             was_registered = self._is_registered or self._writing.locked
             removal = shield(self._writing.run(self._remove))
             await with_timeout(options.reactor, _REMOVAL_SECONDS, removal, lambda: None)
-            if was_registered:
-                # Those who read the key need time to stop sending requests.
-                await program.wait(options.drain)
+            # Those who read the key need time to stop sending requests, even if it was
+            # a failed check that removed it. The same signal may have ended that check.
+            now = options.reactor.seconds()
+            absent_for = 0 if was_registered else now - self._removed_at
+            if absent_for < options.drain:
+                await program.wait(options.drain - absent_for)
         finally:
             program.supervisor.unshield()
         await program.wait()
@@ -97,6 +102,7 @@ class _Registrar:
         if self._is_registered:
             self._is_registered = False
             await self._presence.__aexit__(None)
+            self._removed_at = self._options.reactor.seconds()
 
     def _say(self, text: str) -> None:
         self._screen.error(f"hraftd present: {text}")

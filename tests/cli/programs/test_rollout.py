@@ -523,6 +523,26 @@ def test_key_is_removed_well_before_the_program_is_stopped(world):
     assert world.shell.ended(running).status == 143
 
 
+@pytest.mark.parametrize("absent_for", [0, 6, 11])
+def test_drain_counts_from_the_failed_check_that_removed_the_key(
+    world, forced, absent_for
+):
+    running = begin_present(world, f"{CHECK} --drain 10s")
+    assert is_present(world)
+    forced["check"] = 128 + signal.SIGTERM
+    while is_present(world):
+        world.settle(0.1)
+    world.settle(absent_for)
+    world.send(signal.SIGTERM)
+    if absent_for < 10:
+        world.settle(7 - absent_for)
+        assert not stopping(world)
+        world.settle(3)
+    assert stopping(world)
+    finish_stopping(world)
+    assert world.shell.ended(running).status == 143
+
+
 @pytest.mark.parametrize("problem", ["check", "outage"])
 def test_program_is_stopped_promptly_if_its_key_is_unset_or_out_of_reach(
     world, forced, problem
