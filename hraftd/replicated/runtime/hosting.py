@@ -13,6 +13,7 @@ import logging
 import os
 import socket
 import sys
+from contextlib import ExitStack
 from functools import cache
 from importlib import import_module
 from threading import Lock
@@ -130,12 +131,10 @@ def parse_settings(
     options = NodeOptions()
     flags = {name for name, *_ in options.optFlags}
     words = []
-    for name, value in given.items():
+    for name, value in _with_ports(given).items():
         option = name.replace("_", "-")
         if option.replace("-", "_") not in MemberOptions.__optional_keys__:
             raise TypeError(f"unknown member option {name!r}")
-        if name in ("haddr", "raddr") and isinstance(value, str):
-            value = _with_port(value)
         if isinstance(value, list | tuple):
             value = ",".join(map(str, value)) or None
         if value is True and option not in flags:
@@ -161,11 +160,16 @@ def parse_settings(
         raise ValueError(redact_setting(str(error))) from None
 
 
-def _with_port(address: str) -> str:
-    """Replace port 0 with a free port, so that the address can be advertised."""
-    host, _, port = address.rpartition(":")
-    if port != "0":
-        return address
-    family = socket.AF_INET6 if host.startswith("[") else socket.AF_INET
-    with socket.create_server((host.strip("[]"), 0), family=family) as probe:
-        return f"{host}:{probe.getsockname()[1]}"
+def _with_ports(given: Mapping[str, object]) -> dict[str, object]:
+    """Replace port 0 with a free port, so that the addresses can be advertised."""
+    options = dict(given)
+    # A port that was released could be chosen for the other address too.
+    with ExitStack() as probes:
+        for name in "haddr", "raddr":
+            address = options.get(name)
+            if isinstance(address, str) and address.rpartition(":")[2] == "0":
+                host = address.rpartition(":")[0]
+                family = socket.AF_INET6 if host.startswith("[") else socket.AF_INET
+                probe = socket.create_server((host.strip("[]"), 0), family=family)
+                options[name] = f"{host}:{probes.enter_context(probe).getsockname()[1]}"
+    return options
