@@ -54,14 +54,21 @@ _BACKUPS = sections(text_of("docs/guide/backups.rst"))
 _RECOVERY = sections(text_of("docs/reference/recovery.rst"))[
     "Recover when a majority is lost"
 ]
-_UPGRADING = text_of("docs/guide/upgrading.rst")
-
-#: Where the guide installs hraftd at first, and where an upgrade installs it.
-[_FIRST] = re.findall(r"-m venv (/opt/hraftd-\S+)", _GUIDE)
-[_NEXT] = re.findall(r"-m venv (/opt/hraftd-\S+)", _UPGRADING)
 
 #: The next release is this one under another number.
 _NEXT_VERSION = "99.0.0"
+
+#: Where the guide installs hraftd at first, and where an upgrade installs it.
+[_FIRST] = re.findall(r"-m venv (/opt/hraftd-\S+)", _GUIDE)
+_NEXT = f"/opt/hraftd-{_NEXT_VERSION}"
+
+
+def _upgrading() -> str:
+    """Return the steps of an upgrade and a rollback, for this release and the next."""
+    text = text_of("docs/guide/upgrading.rst")
+    new, old = re.findall(r"ln -sfT (/opt/hraftd-\S+)", text)
+    return text.replace(new, _NEXT).replace(old, _FIRST)
+
 
 #: Steps that the guide describes only in prose, keyed by the start of the next command.
 _MEANWHILE = {
@@ -167,7 +174,7 @@ class Machine:
 )
 def test_documented_systemd_commands_work(tmp_path: Path) -> None:
     backups = _BACKUPS["Take backups"] + _BACKUPS["Restore a backup"]
-    text = _GUIDE + backups + _UPGRADING + _RECOVERY
+    text = _GUIDE + backups + _upgrading() + _RECOVERY
     machine = Machine(tmp_path)
     # The status after the setup, the replacement, the upgrade, the rollback and the
     # recovery.
