@@ -45,9 +45,15 @@ PROGRAMS = sorted(
 
 @pytest.fixture(params=ARCHIVES, ids=lambda archive: archive.parent.name)
 def data(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
-    """Return a folder with all the data that a version left."""
-    shutil.unpack_archive(request.param, tmp_path / "data")
-    return tmp_path / "data"
+    """Return a folder, named after a version, with all the data that it left."""
+    folder = tmp_path / request.param.parent.name
+    shutil.unpack_archive(request.param, folder)
+    return folder
+
+
+def extra_entries(data: Path) -> int:
+    """From 3.0.0 on, a new cluster's log has an entry that sets the wire version."""
+    return int(data.name not in before("3.0.0"))
 
 
 def expected(data: Path) -> tuple[list[Any], list[Any]]:
@@ -124,7 +130,7 @@ def test_voters_learners_and_nonvoters_are_read_from_the_log_and_the_snapshot(
     assert stored.snapshot is not None
     assert evolve(stored.hard_state, votes_from=0) == HardState(3, "node0")
     # Versions from 0.3.0 on also record their commit index there.
-    assert stored.hard_state.votes_from in (1, 41)
+    assert stored.hard_state.votes_from in (1, 41 + extra_entries(data))
     all_kinds = {*Suffrage}
     in_snapshot = stored.snapshot.configuration
     assert {server.suffrage for server in in_snapshot.servers} == all_kinds
@@ -156,7 +162,7 @@ def test_replaying_snapshot_and_log_gives_the_original_state(data: Path) -> None
     assert result == {"keys": 1101}
     # From 0.5.0 on, the name of every restore ends in an offset for the indexes.
     offset = int(name.partition("+")[2] or 0)
-    assert store.get("first") == Versioned("1", 16 + offset)
+    assert store.get("first") == Versioned("1", 16 + extra_entries(data) + offset)
 
 
 @pytest.fixture

@@ -124,8 +124,9 @@ def test_snapshots_and_backups_have_formats_4_and_5(data: Path) -> None:
 def test_snapshot_contains_the_effects_of_the_commands(data: Path) -> None:
     store = load(chunks_of(data / "snapshot"))
     held = {key: (value, index) for key, value, index in listing(store)}
-    # U, then B: the writes of a batch share an index.
-    assert store.version == 4
+    # U. From 3.0.0 on, a new cluster begins with a later version.
+    assert store.version == (4 if data.name in before("3.0.0") else 8)
+    # B: the writes of a batch share an index.
     assert held["first-batch/else"][1] == held["first-batch/txn"][1]
     # Q
     assert held["etcd/key/first/txn"][0].endswith("\nnew")

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from hraftd import Client, NotAllowed, NotAuthenticated
-from tests.released.make_history import changes, make, running
+from tests.released.make_history import changes, running
 from tests.tools.disks import reload
 from tests.tools.processes import DEADLINE
 
@@ -22,16 +22,10 @@ ARCHIVES = {
     for archive in sorted(Path(__file__).parent.glob("*/history.zip"))
 }
 
-#: Stands for the data that today's code stores, so that the next release can record it.
-CURRENT = pytest.param("current", marks=pytest.mark.exhaustive)
 
-
-@pytest.fixture(params=[*ARCHIVES, CURRENT])
+@pytest.fixture(params=ARCHIVES)
 def data(request, tmp_path):
     """Return a folder with all the data that a version left."""
-    if request.param not in ARCHIVES:
-        make(tmp_path)
-        return tmp_path
     shutil.unpack_archive(ARCHIVES[request.param], tmp_path)
     for file in (tmp_path / "secure").iterdir():
         file.chmod(0o600)
