@@ -2,6 +2,7 @@
 
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 import pytest
@@ -29,7 +30,13 @@ pytestmark = [
 def test_etcd3_py_can_use_keys_transactions_leases_and_watches(
     trio: list[NodeProcess],
 ) -> None:
-    client = etcd3.Client("127.0.0.1", trio[1].http_port, timeout=20)
+    def connect() -> etcd3.Client | None:
+        # It waits only 0.3 s for the server's version, and then fails in this way.
+        with suppress(AttributeError):
+            return etcd3.Client("127.0.0.1", trio[1].http_port, timeout=20)
+        return None
+
+    client = until(connect, "the client has the server's version")
     events = []
     watcher = client.Watcher(key="t/", prefix=True)
     watcher.onEvent(lambda event: events.append((event.type.name, event.key)))
@@ -44,7 +51,7 @@ def test_etcd3_py_can_use_keys_transactions_leases_and_watches(
     txn.failure(txn.delete("t/a"))
     assert txn.commit().succeeded
 
-    with client.Lease(ttl=1) as lease:
+    with client.Lease(ttl=60) as lease:
         client.put("t/leased", "x", lease=lease.ID)
         assert [kv.value for kv in client.range("t/", prefix=True).kvs] == [
             *(b"2", b"made", b"x")
