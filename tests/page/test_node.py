@@ -222,7 +222,7 @@ def test_page_updates_after_a_failed_key_listing_or_a_member_address_change(
         "**/key?*", lambda route: route.fulfill(status=503, json={"error": "no"})
     )
     page.reload()
-    page.locator("#keys .note", has_text="cannot be listed: no").wait_for()
+    page.locator("#keys > .note", has_text="cannot be listed: no").wait_for()
     page.unroute("**/key?*")
     page.locator("#keys tbody tr", has_text="first").wait_for()
     page.complaints.clear()
@@ -244,7 +244,7 @@ def test_page_updates_after_a_failed_key_listing_or_a_member_address_change(
 
     page.route("**/key?*", refuse)
     page.reload()
-    page.locator("#keys .note", has_text="cannot be listed: you may not").wait_for()
+    page.locator("#keys > .note", has_text="cannot be listed: you may not").wait_for()
     # Each of these connections brings further reports.
     for _ in range(3):
         page.wait_for_event("requestfinished", lambda asked: "events" in asked.url)

@@ -134,12 +134,12 @@ def test_page_does_not_show_an_empty_store_while_the_log_is_loading(
 
 def test_page_of_a_removed_node_warns_that_its_keys_may_be_stale(show):
     page = show(status(me="gone"), keys=[{"key": "k", "value": "v", "index": 9}])
-    page.locator("#keys .note", has_text="may be out of date").wait_for()
+    page.locator("#keys > .note", has_text="may be out of date").wait_for()
 
 
 def test_notice_goes_when_the_node_catches_up_during_a_listing(show) -> None:
     page = show(status(isFresh=False), status())
-    page.locator("#keys .note", has_text="There are no keys yet").wait_for()
+    page.locator("#keys > .note", has_text="There are no keys yet").wait_for()
 
 
 def test_events_are_listed_newest_first_even_if_they_arrive_late(show):
