@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 from uuid import uuid4
 
-from tests.tools.processes import DEADLINE, until
+from tests.tools.processes import until
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
@@ -19,6 +19,10 @@ if TYPE_CHECKING:
     from tests.tools.nodes import NodeProcess
 
 MIB = 1 << 20
+
+#: Seconds for whatever grows with the data, on a busy machine: a start, a snapshot,
+#: a backup, a restore, or catching up.
+PATIENCE = 300
 
 _CONNECTIONS = 64
 
@@ -31,7 +35,7 @@ def memory_of(node: NodeProcess, field: str = "VmHWM") -> int:
 
 
 def connect(node: NodeProcess) -> socket.socket:
-    return socket.create_connection(("127.0.0.1", node.http_port), DEADLINE)
+    return socket.create_connection(("127.0.0.1", node.http_port), PATIENCE)
 
 
 def request(line: str, body: str = "", *headers: str) -> bytes:
@@ -101,9 +105,17 @@ def turn_watchers_over(node: NodeProcess, watchers: int, rounds: int) -> None:
             watcher.close()
 
 
+def take_snapshot(node: NodeProcess) -> None:
+    until(
+        lambda: node.ask("POST", "/snapshot", timeout=PATIENCE).status == 200,
+        "it takes a snapshot",
+        PATIENCE,
+    )
+
+
 def during_stalled_backup(node: NodeProcess, action: Callable[[], object]) -> None:
     """Postpone a node's snapshots, by downloading a backup only very slowly."""
-    until(lambda: node.ask("POST", "/snapshot").status == 200, "it takes a snapshot")
+    take_snapshot(node)
     with closing(connect(node)) as download:
         download.sendall(request("GET /backup"))
         assert download.recv(4096).startswith(b"HTTP/1.1 200")

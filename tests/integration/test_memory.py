@@ -12,12 +12,14 @@ import pytest
 from hraftd.security.directory import make_directory
 from tests.integration.memory_loads import (
     MIB,
+    PATIENCE,
     during_stalled_backup,
     etcd_puts,
     idempotent_transactions,
     memory_of,
     puts,
     send_all,
+    take_snapshot,
     turn_watchers_over,
 )
 from tests.tools.nodes import leader_among, until_caught_up
@@ -36,9 +38,6 @@ pytestmark = [
 
 #: The manual's least memory.
 LEAST = 384 * MIB
-
-#: Seconds for a start with much data, a restore, or catching up, on a busy machine.
-PATIENCE = 300
 
 
 def with_memory(size: int) -> list[str]:
@@ -70,7 +69,7 @@ def test_node_that_was_killed_with_a_long_log_starts_in_little_memory(
         node.kill()
 
     during_stalled_backup(node, write_and_kill)
-    until_caught_up([node.start(PATIENCE)])
+    until_caught_up([node.start(PATIENCE)], PATIENCE)
     assert node.get("large/0") == "x" * 100_000
     assert memory_of(node) < LEAST / 2
 
@@ -108,6 +107,7 @@ class Peaks:
 
 
 @pytest.mark.release
+@pytest.mark.timeout(3600)  # On two busy cores, even the small case takes 12 minutes.
 @pytest.mark.parametrize("is_full", [False, True], ids=["least", "manifest"])
 def test_aged_cluster_stays_within_its_memory(
     processes: ProcessCluster, tmp_path: Path, is_full: bool
@@ -149,7 +149,7 @@ def test_aged_cluster_stays_within_its_memory(
     with lagging.suspended():
         leader = leader_among([it for it in nodes if it is not lagging])
         write_long_log(leader)
-        until(lambda: leader.ask("POST", "/snapshot", timeout=PATIENCE).status == 200)
+        take_snapshot(leader)
     peaks.check("a member has lagged")
 
     fill_histories()
