@@ -36,6 +36,7 @@ RELEASED = {
     "1.3.0": "f2377345",
     "1.4.0": "bf526ada",
     "2.0.0": "bad1cbff",
+    "3.0.0": "c191ab99",
 }
 
 #: The newest release before this version, which may itself be a release.
